@@ -4,7 +4,7 @@ SECTIONS {
        memory there. A section's name contains the names of its function and crate. */
     .text.optional : {
         /* Release channels */
-        *(.text.*lockkeeper_channel* .text.*lockkeeper_download* .text.*lockkeeper_pieces* .text.*lockkeeper_core*channel*)
+        *(.text.*lockkeeper_channel* .text.*lockkeeper_download* .text.*lockkeeper_chunks* .text.*lockkeeper_core*channel*)
         *(.text.*tough* .text.*globset* .text.*regex_* .text.*aho_corasick* .text.*quick_xml*)
         /* HTTP clients and TLS */
         *(.text.*lockkeeper_http* .text.*fleetlock* .text.*reqwest* .text.*hyper*proto*h1* .text.*client*legacy*pool*)

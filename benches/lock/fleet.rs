@@ -10,37 +10,37 @@ use support::etcd::Cluster;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep};
 
-pub const MACHINES: usize = 10_000;
+pub const FLEET_SIZE: usize = 10_000;
 /// How many times each command is run.
 const ROUNDS: usize = 9;
 /// etcd's limit on operations per transaction.
-const AT_ONCE: usize = 128;
+const MAX_TXN_OPS: usize = 128;
 /// An etcd key prefix that no other measurement uses.
 const PREFIX: &str = "/fleet";
 
 /// The duration of each run of a `rebootctl` command, and its peak memory in MB.
-pub struct Command {
+pub struct CommandMeasurement {
     pub name: &'static str,
-    pub took: Vec<Duration>,
+    pub durations: Vec<Duration>,
     pub memory: f64,
 }
 
 /// Fills etcd with a large fleet and measures the commands that display it.
-pub async fn measure(cluster: &Cluster) -> Result<Vec<Command>> {
+pub async fn measure(cluster: &Cluster) -> Result<Vec<CommandMeasurement>> {
     let record = |index| {
         let text = "up-to-date: nothing to install and no reboot pending";
         format!(
             r#"{{"name":"web-{index}","phase":"steady","text":"{text}","service":"in-service"}}"#
         )
     };
-    let machines = (0..MACHINES).flat_map(|index| {
+    let machines = (0..FLEET_SIZE).flat_map(|index| {
         let key = |kind: &str| format!("{PREFIX}/{kind}/{index:032x}");
         [(key("nodes"), record(index)), (key("alive"), String::new())]
     });
     let ticket = |index| {
         format!(r#"{{"node":"{index:032x}","name":"web-{index}","nonce":"n","reason":"update"}}"#)
     };
-    let queue = (0..MACHINES)
+    let queue = (0..FLEET_SIZE)
         .map(|index| (format!("{PREFIX}/groups/default/queue/{index:032x}"), ticket(index)));
     let slots = [(
         format!("{PREFIX}/groups/default/slots"),
@@ -49,16 +49,16 @@ pub async fn measure(cluster: &Cluster) -> Result<Vec<Command>> {
     let puts = machines.chain(queue).chain(slots).map(|(key, value)| TxnOp::put(key, value, None));
     let puts: Vec<TxnOp> = puts.collect();
     let mut client = cluster.client().await;
-    for some in puts.chunks(AT_ONCE) {
-        client.txn(Txn::new().and_then(some)).await?;
+    for batch in puts.chunks(MAX_TXN_OPS) {
+        client.txn(Txn::new().and_then(batch)).await?;
     }
     let url = &cluster.endpoints()[0];
     let mut commands = Vec::new();
     for (name, verb) in [("nodes", "nodes"), ("status --endpoint, all of them wait", "status")] {
-        let mut command = Command { name, took: Vec::new(), memory: 0.0 };
+        let mut command = CommandMeasurement { name, durations: Vec::new(), memory: 0.0 };
         for _ in 0..ROUNDS {
-            let (took, memory) = run(url, verb).await?;
-            command.took.push(took);
+            let (took, memory) = run_rebootctl(url, verb).await?;
+            command.durations.push(took);
             command.memory = command.memory.max(memory);
         }
         commands.push(command);
@@ -69,9 +69,9 @@ pub async fn measure(cluster: &Cluster) -> Result<Vec<Command>> {
 /// Runs `rebootctl` and returns its duration and peak memory in MB. The output exceeds the pipe's
 /// capacity, so the process is still alive after its work, and its memory use can be read.
 #[expect(clippy::disallowed_methods, reason = "runs the program that is measured")]
-async fn run(url: &str, verb: &str) -> Result<(Duration, f64)> {
+async fn run_rebootctl(url: &str, verb: &str) -> Result<(Duration, f64)> {
     let program = env!("CARGO_BIN_EXE_rebootctl");
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut child = tokio::process::Command::new(program)
         .args([verb, "--json", "--endpoint", url, "--prefix", PREFIX])
         .stdout(Stdio::piped())
@@ -79,16 +79,17 @@ async fn run(url: &str, verb: &str) -> Result<(Duration, f64)> {
     let mut out = child.stdout.take().context("no output")?;
     let mut text = vec![0];
     out.read_exact(&mut text).await?;
-    let first = begun.elapsed();
+    let first = started.elapsed();
     // Give the process time to fill the pipe and block.
     sleep(Duration::from_millis(5)).await;
-    let status = Path::new("/proc").join(child.id().context("rebootctl has already exited")?.to_string());
+    let status =
+        Path::new("/proc").join(child.id().context("rebootctl has already exited")?.to_string());
     let status = std::fs::read_to_string(status.join("status"))?;
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let peak = peak.and_then(|peak| peak.split_whitespace().next()).context("no VmHWM")?;
     let rest = Instant::now();
     out.read_to_end(&mut text).await?;
     ensure!(child.wait().await?.success(), "rebootctl {verb} failed");
-    ensure!(text.len() > MACHINES, "rebootctl {verb} printed too little output");
+    ensure!(text.len() > FLEET_SIZE, "rebootctl {verb} printed too little output");
     Ok((first + rest.elapsed(), peak.parse::<f64>()? * 1024.0 / 1e6))
 }

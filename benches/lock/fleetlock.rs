@@ -6,27 +6,28 @@ use std::thread;
 use anyhow::{Result, bail};
 use lockkeeper_lock::{
     SlotStore,
-    etcd::{Access, EtcdStore},
+    etcd::{EtcdAccess, EtcdStore},
     fleetlock::wire,
 };
 use reqwest::StatusCode;
-use support::hub::{RULES, serve};
+use support::hub::{NO_DELAY_POLICY, serve};
 
-use crate::{Lock, ours::REQUEST_TIMEOUT};
+use crate::{Lock, agent_lock::REQUEST_TIMEOUT};
 
 /// Starts a hub backed by the etcd at `endpoint` and returns its URL. The hub runs until the
 /// process exits.
-pub async fn hub(endpoint: &str) -> Result<String> {
-    let store = EtcdStore::new(&Access::open(&[endpoint.to_owned()], REQUEST_TIMEOUT), "/hub");
+pub async fn start_hub(endpoint: &str) -> Result<String> {
+    let store =
+        EtcdStore::new(&EtcdAccess::insecure(&[endpoint.to_owned()], REQUEST_TIMEOUT), "/hub");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (tell, told) = tokio::sync::oneshot::channel();
+    let (url_tx, url_rx) = tokio::sync::oneshot::channel();
     thread::spawn(move || {
         runtime.block_on(async {
-            let _ = tell.send(serve(SlotStore::Etcd(store), RULES).await);
+            let _ = url_tx.send(serve(SlotStore::Etcd(store), NO_DELAY_POLICY).await);
             std::future::pending::<()>().await;
         });
     });
-    Ok(told.await?)
+    Ok(url_rx.await?)
 }
 
 /// One node's `FleetLock` client, with a persistent connection.
@@ -46,8 +47,8 @@ impl Client {
     }
 
     /// Requests a slot that another node holds, and expects a refusal.
-    pub async fn refused(&mut self) -> Result<()> {
-        match self.post(wire::PRE_REBOOT).await? {
+    pub async fn expect_refusal(&mut self) -> Result<()> {
+        match self.post(wire::PRE_REBOOT_PATH).await? {
             StatusCode::LOCKED => Ok(()),
             status => bail!("expected a refusal of the held lock, got {status}"),
         }
@@ -56,23 +57,23 @@ impl Client {
     async fn post(&self, path: &str) -> Result<StatusCode> {
         let url = format!("{}{path}", self.url);
         let request = self.http.post(url).header("fleet-lock-protocol", "true");
-        let answer = request.body(self.body.clone()).send().await?;
-        let status = answer.status();
-        answer.bytes().await?;
+        let response = request.body(self.body.clone()).send().await?;
+        let status = response.status();
+        response.bytes().await?;
         Ok(status)
     }
 }
 
 impl Lock for Client {
     async fn acquire(&mut self) -> Result<()> {
-        match self.post(wire::PRE_REBOOT).await? {
+        match self.post(wire::PRE_REBOOT_PATH).await? {
             StatusCode::OK => Ok(()),
             status => bail!("lock: {status}"),
         }
     }
 
     async fn release(&mut self) -> Result<()> {
-        match self.post(wire::STEADY_STATE).await? {
+        match self.post(wire::STEADY_STATE_PATH).await? {
             StatusCode::OK => Ok(()),
             status => bail!("unlock: {status}"),
         }

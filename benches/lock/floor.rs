@@ -10,13 +10,13 @@ use etcd_client::{
 use crate::Lock;
 
 /// A single client that repeatedly updates a 64-byte value by compare-and-swap.
-pub struct Swap {
+pub struct CompareAndSwap {
     client: Client,
     key: String,
     revision: i64,
 }
 
-impl Swap {
+impl CompareAndSwap {
     pub async fn connect(url: &str, key: &str) -> Result<Self> {
         let mut client = Client::connect([url], None).await?;
         let put = client.put(key, [b'-'; 64], None).await?;
@@ -27,21 +27,21 @@ impl Swap {
     pub async fn swap(&mut self) -> Result<()> {
         let unchanged = Compare::mod_revision(self.key.as_str(), CompareOp::Equal, self.revision);
         let put = TxnOp::put(self.key.as_str(), [b'-'; 64], None);
-        let answer = self.client.txn(Txn::new().when([unchanged]).and_then([put])).await?;
-        if !answer.succeeded() {
+        let response = self.client.txn(Txn::new().when([unchanged]).and_then([put])).await?;
+        if !response.succeeded() {
             bail!("another client changed {}", self.key);
         }
-        self.revision = answer.header().context("no header")?.revision();
+        self.revision = response.header().context("no header")?.revision();
         Ok(())
     }
 
     pub async fn read(&mut self) -> Result<()> {
-        self.revision_of_etcd().await?;
+        self.store_revision().await?;
         Ok(())
     }
 
     /// Returns etcd's store revision, which increases with every write by any client.
-    pub async fn revision_of_etcd(&mut self) -> Result<i64> {
+    pub async fn store_revision(&mut self) -> Result<i64> {
         let read = self.client.get(self.key.as_str(), None).await?;
         Ok(read.header().context("no header")?.revision())
     }
@@ -49,21 +49,21 @@ impl Swap {
 
 /// A minimal one-slot lock: a queue of keys without leases, in which the oldest key holds the slot.
 /// It does not handle crashes, leaving the queue, halts or settle periods.
-pub struct Queue {
+pub struct MinimalLock {
     client: Client,
     prefix: String,
-    own: String,
+    own_key: String,
 }
 
-impl Queue {
+impl MinimalLock {
     pub async fn connect(url: &str, prefix: &str, node: &str) -> Result<Self> {
         let mut client = Client::connect([url], None).await?;
         client.get("connected", None).await?;
-        Ok(Self { client, prefix: prefix.to_owned(), own: format!("{prefix}{node}") })
+        Ok(Self { client, prefix: prefix.to_owned(), own_key: format!("{prefix}{node}") })
     }
 
     /// Returns the newest key in the queue that was created before `revision`.
-    async fn before(&mut self, revision: i64) -> Result<Option<Vec<u8>>> {
+    async fn find_predecessor(&mut self, revision: i64) -> Result<Option<Vec<u8>>> {
         let youngest = GetOptions::new()
             .with_prefix()
             .with_sort(SortTarget::Create, SortOrder::Descend)
@@ -74,7 +74,7 @@ impl Queue {
     }
 
     /// Waits until `key` is deleted.
-    async fn gone(&mut self, key: Vec<u8>) -> Result<()> {
+    async fn wait_for_deletion(&mut self, key: Vec<u8>) -> Result<()> {
         let mut watch = self.client.watch(key.clone(), None).await?;
         // Read the key only after the watch is established, so that no deletion is missed.
         while !watch.message().await?.context("the watch ended")?.created() {}
@@ -82,8 +82,8 @@ impl Queue {
             return Ok(());
         }
         loop {
-            let answer = watch.message().await?.context("the watch ended")?;
-            if answer.events().iter().any(|event| event.event_type() == EventType::Delete) {
+            let response = watch.message().await?.context("the watch ended")?;
+            if response.events().iter().any(|event| event.event_type() == EventType::Delete) {
                 return Ok(());
             }
         }
@@ -92,11 +92,11 @@ impl Queue {
 
 /// Performs only the etcd writes that any crash-safe lock needs: a lease, a queue key bound to it,
 /// and an admission that outlives it. Shows how much of lockkeeper's time is spent in etcd.
-pub struct Durable(pub Queue);
+pub struct MinimalDurableLock(pub MinimalLock);
 
-impl Lock for Durable {
+impl Lock for MinimalDurableLock {
     async fn acquire(&mut self) -> Result<()> {
-        let Queue { client, prefix, own } = &mut self.0;
+        let MinimalLock { client, prefix, own_key: own } = &mut self.0;
         let lease = PutOptions::new().with_lease(client.lease_grant(300, None).await?.id());
         let youngest = GetOptions::new()
             .with_prefix()
@@ -110,9 +110,9 @@ impl Lock for Durable {
         if let Some(TxnOpResponse::Get(queue)) = joined.op_responses().last()
             && let Some(before) = queue.kvs().get(1)
         {
-            self.0.gone(before.key().to_vec()).await?;
+            self.0.wait_for_deletion(before.key().to_vec()).await?;
         }
-        self.0.client.put(self.0.own.as_str(), "held", None).await?;
+        self.0.client.put(self.0.own_key.as_str(), "held", None).await?;
         Ok(())
     }
 
@@ -121,18 +121,18 @@ impl Lock for Durable {
     }
 }
 
-impl Lock for Queue {
+impl Lock for MinimalLock {
     async fn acquire(&mut self) -> Result<()> {
-        let put = self.client.put(self.own.as_str(), "", None).await?;
+        let put = self.client.put(self.own_key.as_str(), "", None).await?;
         let revision = put.header().context("no header")?.revision();
-        match self.before(revision).await? {
-            Some(key) => self.gone(key).await,
+        match self.find_predecessor(revision).await? {
+            Some(key) => self.wait_for_deletion(key).await,
             None => Ok(()),
         }
     }
 
     async fn release(&mut self) -> Result<()> {
-        self.client.delete(self.own.as_str(), None).await?;
+        self.client.delete(self.own_key.as_str(), None).await?;
         Ok(())
     }
 }

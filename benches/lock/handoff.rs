@@ -15,13 +15,13 @@ use tokio::{sync::Barrier, task::JoinSet};
 
 use crate::{
     Lock,
-    floor::{Durable, Queue},
+    agent_lock::Node,
+    floor::{MinimalDurableLock, MinimalLock},
     meter::{Cost, Meter},
-    ours::Node,
 };
 
 /// The parameters of one hand-off measurement.
-pub struct Plan {
+pub struct HandoffScenario {
     pub waiters: usize,
     /// How long each node holds the slot.
     pub hold: Duration,
@@ -29,54 +29,62 @@ pub struct Plan {
 }
 
 /// The results of one hand-off scenario: the cost of each round, for each lock implementation.
-pub struct Row {
+pub struct HandoffResult {
     pub waiters: usize,
     pub hold: Duration,
     pub floor: Vec<Cost>,
     pub durable: Vec<Cost>,
-    pub ours: Vec<Cost>,
+    pub lockkeeper: Vec<Cost>,
 }
 
 /// Measures the two minimal locks and lockkeeper's lock alternately in each round.
-pub async fn measure(cluster: &Cluster, plan: &Plan) -> Result<Row> {
+pub async fn measure(cluster: &Cluster, scenario: &HandoffScenario) -> Result<HandoffResult> {
     let url = &cluster.endpoints()[0];
-    let (waiters, hold) = (plan.waiters, plan.hold);
-    let mut row = Row { waiters, hold, floor: Vec::new(), durable: Vec::new(), ours: Vec::new() };
-    for round in 0..plan.rounds {
-        let place = format!("{waiters}-{}-{round}", hold.as_millis());
+    let (waiters, hold) = (scenario.waiters, scenario.hold);
+    let mut row = HandoffResult {
+        waiters,
+        hold,
+        floor: Vec::new(),
+        durable: Vec::new(),
+        lockkeeper: Vec::new(),
+    };
+    for round in 0..scenario.rounds {
+        let namespace = format!("{waiters}-{}-{round}", hold.as_millis());
         let mut queue = Vec::new();
         let mut durable = Vec::new();
         let mut nodes = Vec::new();
         for index in 0..waiters {
             let node = format!("{index:032x}");
-            queue.push(Queue::connect(url, &format!("/floor/{place}/"), &node).await?);
-            durable.push(Durable(Queue::connect(url, &format!("/durable/{place}/"), &node).await?));
-            nodes.push(Node::connect(url, &place, &node).await?);
+            queue.push(MinimalLock::connect(url, &format!("/floor/{namespace}/"), &node).await?);
+            durable.push(MinimalDurableLock(
+                MinimalLock::connect(url, &format!("/durable/{namespace}/"), &node).await?,
+            ));
+            nodes.push(Node::connect(url, &namespace, &node).await?);
         }
-        row.floor.push(run(cluster, queue, hold).await?);
-        row.durable.push(run(cluster, durable, hold).await?);
-        row.ours.push(run(cluster, nodes, hold).await?);
+        row.floor.push(run_round(cluster, queue, hold).await?);
+        row.durable.push(run_round(cluster, durable, hold).await?);
+        row.lockkeeper.push(run_round(cluster, nodes, hold).await?);
     }
     Ok(row)
 }
 
 /// Starts all nodes at once, and measures until each has acquired and released the slot.
-async fn run<L: Lock>(cluster: &Cluster, locks: Vec<L>, hold: Duration) -> Result<Cost> {
+async fn run_round<L: Lock>(cluster: &Cluster, locks: Vec<L>, hold: Duration) -> Result<Cost> {
     let start = Arc::new(Barrier::new(locks.len() + 1));
-    let inside = Arc::new(AtomicUsize::new(0));
+    let holders = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     for mut lock in locks {
-        let (start, inside) = (Arc::clone(&start), Arc::clone(&inside));
+        let (start, holders) = (Arc::clone(&start), Arc::clone(&holders));
         tasks.spawn(async move {
             start.wait().await;
             lock.acquire().await?;
-            if inside.fetch_add(1, Ordering::SeqCst) > 0 {
+            if holders.fetch_add(1, Ordering::SeqCst) > 0 {
                 bail!("two nodes hold the only slot");
             }
             if !hold.is_zero() {
                 tokio::time::sleep(hold).await;
             }
-            inside.fetch_sub(1, Ordering::SeqCst);
+            holders.fetch_sub(1, Ordering::SeqCst);
             lock.release().await?;
             // Return the lock, so that its connection is not closed during the measurement.
             Ok(lock)

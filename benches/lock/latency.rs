@@ -8,38 +8,39 @@ use tokio::time::Instant;
 
 use crate::{
     Lock as _,
+    agent_lock::Node,
     fleetlock::{self, Client},
-    floor::{Durable, Queue, Swap},
-    ours::Node,
+    floor::{CompareAndSwap, MinimalDurableLock, MinimalLock},
 };
 
 /// The number of measured rounds; each round runs every operation once.
 const ROUNDS: usize = 2000;
 /// The number of unmeasured rounds that run first.
-const WARM_UP: usize = 100;
+const WARM_UP_ROUNDS: usize = 100;
 
 /// An operation and the duration of each of its runs.
-pub struct Call {
+pub struct CallLatencies {
     pub name: &'static str,
-    pub took: Vec<Duration>,
+    pub durations: Vec<Duration>,
 }
 
-pub struct Measured {
-    pub calls: Vec<Call>,
+pub struct LatencyResults {
+    pub calls: Vec<CallLatencies>,
     /// The number of etcd writes caused by `refusals` refused `FleetLock` requests from a node that
     /// is already queued.
     pub writes: i64,
-    pub refused: usize,
+    pub refusals: usize,
 }
 
 /// Runs each operation in turn over persistent connections. The first operation is the baseline for
 /// the others.
-pub async fn measure(cluster: &Cluster) -> Result<Measured> {
+pub async fn measure(cluster: &Cluster) -> Result<LatencyResults> {
     let url = &cluster.endpoints()[0];
-    let mut swap = Swap::connect(url, "/floor/swap").await?;
-    let mut durable = Durable(Queue::connect(url, "/floor/durable/", "web-1").await?);
+    let mut swap = CompareAndSwap::connect(url, "/floor/swap").await?;
+    let mut durable =
+        MinimalDurableLock(MinimalLock::connect(url, "/floor/durable/", "web-1").await?);
     let mut node = Node::connect(url, "latency", "web-1").await?;
-    let hub = fleetlock::hub(url).await?;
+    let hub = fleetlock::start_hub(url).await?;
     let mut client = Client::new(&hub, "latency", "web-1")?;
     // This node holds its slot until the end, so that the poller is always refused.
     Client::new(&hub, "held", "web-1")?.acquire().await?;
@@ -54,8 +55,8 @@ pub async fn measure(cluster: &Cluster) -> Result<Measured> {
         "FleetLock: unlock",
         "FleetLock: refused",
     ]
-    .map(|name| Call { name, took: Vec::with_capacity(ROUNDS) });
-    for round in 0..WARM_UP + ROUNDS {
+    .map(|name| CallLatencies { name, durations: Vec::with_capacity(ROUNDS) });
+    for round in 0..WARM_UP_ROUNDS + ROUNDS {
         let took = [
             timed(swap.swap()).await?,
             timed(swap.read()).await?,
@@ -64,23 +65,23 @@ pub async fn measure(cluster: &Cluster) -> Result<Measured> {
             timed(node.release()).await?,
             timed(client.acquire()).await?,
             timed(client.release()).await?,
-            timed(poller.refused()).await?,
+            timed(poller.expect_refusal()).await?,
         ];
         durable.release().await?;
-        if round >= WARM_UP {
-            calls.iter_mut().zip(took).for_each(|(call, took)| call.took.push(took));
+        if round >= WARM_UP_ROUNDS {
+            calls.iter_mut().zip(took).for_each(|(call, took)| call.durations.push(took));
         }
     }
-    let before = swap.revision_of_etcd().await?;
+    let before = swap.store_revision().await?;
     for _ in 0..ROUNDS {
-        poller.refused().await?;
+        poller.expect_refusal().await?;
     }
-    let writes = swap.revision_of_etcd().await? - before;
-    Ok(Measured { calls: calls.into(), writes, refused: ROUNDS })
+    let writes = swap.store_revision().await? - before;
+    Ok(LatencyResults { calls: calls.into(), writes, refusals: ROUNDS })
 }
 
 async fn timed(call: impl Future<Output = Result<()>>) -> Result<Duration> {
-    let begun = Instant::now();
+    let started = Instant::now();
     call.await?;
-    Ok(begun.elapsed())
+    Ok(started.elapsed())
 }

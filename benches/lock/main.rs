@@ -8,13 +8,13 @@
 
 #![allow(clippy::print_stdout, reason = "it prints a report")]
 
+mod agent_lock;
 mod fleet;
 mod fleetlock;
 mod floor;
 mod handoff;
 mod latency;
 mod meter;
-mod ours;
 mod report;
 
 use std::future::Future;
@@ -24,7 +24,7 @@ use anyhow::{Context as _, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use support::etcd::Cluster;
 
-use self::handoff::Plan;
+use self::handoff::HandoffScenario;
 
 /// One node's handle on a lock with a single slot.
 trait Lock: Send + 'static {
@@ -42,24 +42,28 @@ async fn main() -> Result<()> {
         return Ok(());
     }
     let quick = options.iter().any(|option| option == "--quick");
-    raise_open_files()?;
+    raise_open_file_limit()?;
     let cluster = Cluster::start(1).await;
     let latencies = latency::measure(&cluster).await?;
     println!("{}", report::latency(&latencies));
     println!("{}", report::fleet(&fleet::measure(&cluster).await?));
     let mut rows = Vec::new();
-    for plan in plans(quick) {
+    for plan in handoff_scenarios(quick) {
         rows.push(handoff::measure(&cluster, &plan).await?);
     }
     println!("{}", report::handoff(&rows));
     println!("{}", report::requests(&rows));
-    println!("{}", report::aims(&rows));
+    println!("{}", report::targets(&rows));
     Ok(())
 }
 
 /// Returns the hand-off scenarios, each with as many rounds as fit into a few minutes.
-fn plans(quick: bool) -> Vec<Plan> {
-    let plan = |waiters, hold, rounds| Plan { waiters, hold: Duration::from_millis(hold), rounds };
+fn handoff_scenarios(quick: bool) -> Vec<HandoffScenario> {
+    let plan = |waiters, hold, rounds| HandoffScenario {
+        waiters,
+        hold: Duration::from_millis(hold),
+        rounds,
+    };
     let mut plans =
         vec![plan(10, 0, 15), plan(100, 0, 9), plan(1000, 0, if quick { 3 } else { 5 })];
     plans.extend([plan(10, 50, 3), plan(100, 50, if quick { 1 } else { 3 })]);
@@ -71,7 +75,7 @@ fn plans(quick: bool) -> Vec<Plan> {
 
 /// Raises the open file limit: a thousand nodes need a thousand connections, both here and in etcd,
 /// which inherits the limit.
-fn raise_open_files() -> Result<()> {
+fn raise_open_file_limit() -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, ..limit };
     setrlimit(Resource::Nofile, raised).context("cannot raise the number of open files")

@@ -40,11 +40,11 @@ impl Meter {
     pub async fn start(cluster: &Cluster) -> Result<Self> {
         let mut methods = Vec::new();
         for method in METHODS {
-            methods.push(received(cluster, method).await);
+            methods.push(count_received_messages(cluster, method).await);
         }
         Ok(Self {
             methods,
-            keep_alives: received(cluster, KEEP_ALIVE).await,
+            keep_alives: count_received_messages(cluster, KEEP_ALIVE).await,
             etcd_cpu: cluster.metric(0, "process_cpu_seconds_total").await,
             own_cpu: own_cpu()?,
             at: Instant::now(),
@@ -74,14 +74,14 @@ impl Cost {
     }
 
     /// Formats the number of requests per node for each etcd API method that was used.
-    pub fn by_method(&self, nodes: f64) -> String {
+    pub fn format_by_method(&self, nodes: f64) -> String {
         let used = METHODS.iter().zip(&self.methods).filter(|(_, requests)| **requests > 0.0);
         let each: Vec<_> = used.map(|(name, n)| format!("{name} {:.1}", n / nodes)).collect();
         each.join(", ")
     }
 }
 
-async fn received(cluster: &Cluster, method: &str) -> f64 {
+async fn count_received_messages(cluster: &Cluster, method: &str) -> f64 {
     cluster.metric(0, &format!("grpc_server_msg_received_total{{grpc_method=\"{method}\"")).await
 }
 

@@ -8,21 +8,21 @@ use lockkeeper_api::{
 use lockkeeper_core::{
     cycle::{
         event::Event,
-        state::{Accepted, Phase},
+        state::{Acceptance, Phase},
         verdict::Verdict,
     },
     error::chain,
-    lock::change::{AdminOp, Change},
+    lock::change::{AdminOp, SemaphoreChange},
     packages::plan::PlanId,
     workloads::{
-        excuse::{NotMissing, meant},
+        excuse::{NotMissingError, resolve_typed_name},
         health::HealthReport,
     },
 };
 use lockkeeper_lock::StoreError;
 use zbus::Connection;
 
-use super::{input::now, snapshot::Snapshot};
+use super::{input::now, snapshot::AgentSnapshot};
 
 /// Why `rebootctl accept` failed. Print it with [`chain`].
 #[derive(Debug, thiserror::Error)]
@@ -32,9 +32,9 @@ pub(super) enum AcceptError {
     #[error(transparent)]
     Executor(#[from] zbus::Error),
     #[error(transparent)]
-    Answer(#[from] serde_json::Error),
+    InvalidResponse(#[from] serde_json::Error),
     #[error(transparent)]
-    Name(#[from] NotMissing),
+    UnknownName(#[from] NotMissingError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(
@@ -47,9 +47,9 @@ pub(super) enum AcceptError {
 /// Runs a health check, and tells the executor to stop counting the workloads named in `request` as
 /// failures. Also returns the event that ends the cycle, if the request names no workloads or no
 /// others are missing.
-pub async fn decide(
+pub async fn accept_failures(
     bus: &Connection,
-    snapshot: &Snapshot,
+    snapshot: &AgentSnapshot,
     by: String,
     request: AcceptRequest,
 ) -> Result<(Option<Event>, AcceptedDoc), AcceptError> {
@@ -59,14 +59,16 @@ pub async fn decide(
     let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let is_failed = matches!(snapshot.state.phase, Phase::Failed { .. });
     let executor = ExecutorProxy::new(bus).await?;
-    let said = executor.verify(plan, is_failed).await?;
-    let HealthReport { failing, mut missing, awaited, .. } = said.parse()?;
+    let response = executor.verify(plan, is_failed).await?;
+    let HealthReport { failing, mut missing, awaited, .. } = response.parse()?;
     let mut accepted = failing;
-    accepted.extend(awaited.into_iter().filter(|one| one.missed).map(|one| one.text));
+    accepted.extend(
+        awaited.into_iter().filter(|workload| workload.required).map(|workload| workload.text),
+    );
     if !request.names.is_empty() {
         let mut names = Vec::new();
-        for typed in &request.names {
-            names.extend(meant(&missing, typed)?);
+        for typed_name in &request.names {
+            names.extend(resolve_typed_name(&missing, typed_name)?);
         }
         executor.excuse(names.clone()).await?;
         accepted = names.into_iter().map(str::to_owned).collect();
@@ -76,22 +78,22 @@ pub async fn decide(
         }
     }
     let AcceptRequest { why, allow, .. } = request;
-    let what = accepted.clone();
-    let wish = Event::Accept(Accepted { by, why, at: now().wall, what, allow });
-    Ok((Some(wish), AcceptedDoc { accepted, ..AcceptedDoc::default() }))
+    let failures = accepted.clone();
+    let event = Event::Accept(Acceptance { by, why, at: now().wall, failures, allow });
+    Ok((Some(event), AcceptedDoc { accepted, ..AcceptedDoc::default() }))
 }
 
 /// Lifts the halts that this machine has set. Returns the groups that have no other halt and
 /// therefore resume.
-pub async fn resume(snapshot: &Snapshot) -> Result<Vec<String>, AcceptError> {
+pub async fn lift_own_halts(snapshot: &AgentSnapshot) -> Result<Vec<String>, AcceptError> {
     let views = snapshot.store.view(&snapshot.groups).await?;
-    let own =
+    let halted_groups =
         views.iter().filter(|(_, view)| view.slots.halts().any(|halt| halt.by == snapshot.name));
     let mut resumed = Vec::new();
-    for (group, _) in own {
+    for (group, _) in halted_groups {
         let reason = "this machine's state was accepted".to_owned();
-        let change = Change { op: AdminOp::Resume, by: snapshot.name.clone(), reason };
-        let after = snapshot.store.admin(group, &change).await;
+        let change = SemaphoreChange { op: AdminOp::Resume, by: snapshot.name.clone(), reason };
+        let after = snapshot.store.apply_change(group, &change).await;
         let after =
             after.map_err(|error| AcceptError::StillHalted { group: group.clone(), error })?;
         resumed.extend(after.slots.halt.is_none().then(|| group.clone()));

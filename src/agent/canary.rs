@@ -7,11 +7,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use lockkeeper_config::settings::Canary;
+use lockkeeper_config::settings::CanarySettings;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
     error::chain,
-    packages::canary::{Ripe, SCHEMA, Soaking, Verified},
+    packages::canary::{CanaryRecord, SCHEMA, SoakTracker, SoakedVersions},
 };
 use lockkeeper_host::{
     clock,
@@ -19,7 +19,7 @@ use lockkeeper_host::{
     state_file::{self, StateFileError},
 };
 use lockkeeper_lock::{SlotStore, StoreError};
-use lockkeeper_packages::{PackageError, database::Database};
+use lockkeeper_packages::{PackageError, database::PackageDatabase};
 use lockkeeper_systemd::SystemdError;
 use tracing::warn;
 
@@ -38,7 +38,7 @@ pub(super) enum CanaryError {
 
 /// Whether the versions that are installed on a canary count as verified.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Health {
+pub(super) enum CanaryHealth {
     Healthy,
     Unhealthy,
 }
@@ -46,35 +46,35 @@ pub(super) enum Health {
 /// Publishes a canary's verified versions, and remembers the last publication to avoid repeating
 /// it. Clones share that state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Told(Arc<Mutex<Option<News>>>);
+pub(super) struct CanaryPublisher(Arc<Mutex<Option<CanaryPublication>>>);
 
 /// The groups that a canary record was published for, the record itself, and how often the lock
 /// store had lost its data by then.
-type News = (Vec<String>, Verified, u64);
+type CanaryPublication = (Vec<String>, CanaryRecord, u64);
 
-impl Told {
+impl CanaryPublisher {
     /// Publishes `verified` for the followers of `groups`, unless the same record was already
     /// published.
-    pub(super) async fn tell(
+    pub(super) async fn publish_if_changed(
         &self,
         store: &SlotStore,
         groups: &[String],
         node: &str,
-        verified: Verified,
-        losses: u64,
+        verified: CanaryRecord,
+        loss_count: u64,
     ) -> Result<(), CanaryError> {
-        let news = (groups.to_vec(), verified, losses);
-        if self.last().as_ref() == Some(&news) {
+        let publication = (groups.to_vec(), verified, loss_count);
+        if self.last_published().as_ref() == Some(&publication) {
             return Ok(());
         }
         for group in groups {
-            store.publish_verified(group, node, &news.1).await?;
+            store.publish_verified(group, node, &publication.1).await?;
         }
-        *self.last() = Some(news);
+        *self.last_published() = Some(publication);
         Ok(())
     }
 
-    fn last(&self) -> MutexGuard<'_, Option<News>> {
+    fn last_published(&self) -> MutexGuard<'_, Option<CanaryPublication>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -82,13 +82,13 @@ impl Told {
 /// Adds the installed packages to this canary's record in `state_dir`, and returns the record.
 /// Returns `None` until the canary has been healthy once. Fails if a package is broken.
 pub(super) async fn update_verified(
-    state: &Path,
+    state_dir: &Path,
     name: &str,
-    health: Health,
-) -> Result<Option<Verified>, CanaryError> {
-    let healthy = health == Health::Healthy;
-    let file = state.join("verified.json");
-    let before = state_file::read::<Verified>(&file, SCHEMA).unwrap_or_else(|error| {
+    health: CanaryHealth,
+) -> Result<Option<CanaryRecord>, CanaryError> {
+    let healthy = health == CanaryHealth::Healthy;
+    let file = state_dir.join("verified.json");
+    let before = state_file::read::<CanaryRecord>(&file, SCHEMA).unwrap_or_else(|error| {
         warn!("the versions that this canary verified earlier are lost: {}", chain(&error));
         None
     });
@@ -97,9 +97,9 @@ pub(super) async fn update_verified(
     }
     // Only the package database is read, so the state directory is not needed.
     let layout = Layout::system(Path::new("/nonexistent"));
-    let database = Database::of(&layout)?;
-    let installed = database.installed(&layout).await?;
-    let mut verified = before.clone().unwrap_or_else(|| Verified::new(name));
+    let database = PackageDatabase::detect(&layout)?;
+    let installed = database.installed_versions(&layout).await?;
+    let mut verified = before.clone().unwrap_or_else(|| CanaryRecord::new(name));
     name.clone_into(&mut verified.name);
     verified.update(installed, healthy, |version, than| database.is_newer(version, than));
     if before.as_ref() != Some(&verified) {
@@ -111,39 +111,42 @@ pub(super) async fn update_verified(
 /// Returns the versions that the followed canary group currently allows, plus a verdict if no
 /// canary is reporting. Returns `None` if this node follows no group. The verified versions are
 /// saved in `state_dir`, each with the time it was first seen.
-pub(super) async fn ripe(
+pub(super) async fn load_soaked_versions(
     store: &SlotStore,
-    canary: &Canary,
-    state: &Path,
-) -> Result<Option<(Ripe, Option<Verdict>)>, CanaryError> {
+    canary: &CanarySettings,
+    state_dir: &Path,
+) -> Result<Option<(SoakedVersions, Option<Verdict>)>, CanaryError> {
     let Some(group) = &canary.follow else { return Ok(None) };
-    let verified = store.verified(group).await?;
+    let verified = store.verified_packages(group).await?;
     let views = store.view(std::slice::from_ref(group)).await?;
-    let alive = store.has_canary(group).await?;
-    let file = path(state);
-    let mut soaking = remembered(&file, group);
+    let alive = store.has_live_canary(group).await?;
+    let file = soak_file_path(state_dir);
+    let mut soaking = load_soak_tracker(&file, group);
     let now = clock::wall();
-    soaking.look(&verified, now);
-    let silent = soaking.hear(alive, now);
+    soaking.observe_records(&verified, now);
+    let no_canary_verdict = soaking.record_liveness(alive, now);
     state_file::write(&file, &soaking)?;
     let halt = views.get(group).and_then(|view| view.slots.halt.as_ref());
-    let ripe = match halt {
-        Some(halt) => Ripe::halted(format!("{} ({})", halt.reason, halt.by)),
-        None => soaking.ripe(canary.soak, now),
+    let soaked = match halt {
+        Some(halt) => SoakedVersions::halted(format!("{} ({})", halt.reason, halt.by)),
+        None => soaking.soaked_versions(canary.soak, now),
     };
-    Ok(Some((ripe, silent)))
+    Ok(Some((soaked, no_canary_verdict)))
 }
 
 /// Loads the soak times. An unreadable file counts as empty, so every version starts its soak
 /// period again.
-fn remembered(file: &Path, group: &str) -> Soaking {
-    let known = state_file::read::<Soaking>(file, SCHEMA).unwrap_or_else(|error| {
-        warn!("cannot read the soak times, so every version starts its soak period again: {}", chain(&error));
+fn load_soak_tracker(file: &Path, group: &str) -> SoakTracker {
+    let known = state_file::read::<SoakTracker>(file, SCHEMA).unwrap_or_else(|error| {
+        warn!(
+            "cannot read the soak times, so every version starts its soak period again: {}",
+            chain(&error)
+        );
         None
     });
-    known.filter(|known| known.group == group).unwrap_or_else(|| Soaking::new(group))
+    known.filter(|known| known.group == group).unwrap_or_else(|| SoakTracker::new(group))
 }
 
-fn path(state: &Path) -> PathBuf {
-    state.join("canary.json")
+fn soak_file_path(state_dir: &Path) -> PathBuf {
+    state_dir.join("canary.json")
 }

@@ -8,8 +8,8 @@ use std::{path::PathBuf, time::Duration};
 use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
-        state::{State, SupplyTask, Task},
-        verdict::{Verdict, Word},
+        state::{PhaseTask, PreparationTask, State},
+        verdict::{Verdict, VerdictCode},
     },
     error::chain,
 };
@@ -20,7 +20,7 @@ use lockkeeper_host::{
 use tracing::{info, warn};
 
 /// Delay between attempts to write the state to a full disk.
-pub(super) const RETRY: Duration = Duration::from_secs(5);
+pub(super) const WRITE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Whether a step has changed the part of the state that must survive a restart.
 #[derive(Clone, Copy, PartialEq)]
@@ -31,15 +31,15 @@ pub(super) enum StateChange {
 
 /// Writes the state file, and holds back effects until the write has succeeded.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(super) struct StateWriter {
     path: PathBuf,
     problem: Option<Verdict>,
-    waiting: Vec<(EffectId, Effect)>,
+    deferred_effects: Vec<(EffectId, Effect)>,
 }
 
-impl Disk {
+impl StateWriter {
     pub fn new(path: PathBuf) -> Self {
-        Self { path, problem: None, waiting: Vec::new() }
+        Self { path, problem: None, deferred_effects: Vec::new() }
     }
 
     /// Returns the `disk-full` verdict while the state cannot be written.
@@ -49,7 +49,7 @@ impl Disk {
 
     /// Writes `state` if it has changed, the last write failed, or the file is missing. A full disk
     /// is not an error: it sets [`Self::problem`].
-    pub fn keep(&mut self, state: &State, change: StateChange) -> Result<(), StateFileError> {
+    pub fn save(&mut self, state: &State, change: StateChange) -> Result<(), StateFileError> {
         if change == StateChange::Unchanged && self.problem.is_none() && self.path.exists() {
             return Ok(());
         }
@@ -59,22 +59,22 @@ impl Disk {
                     info!("the agent's state can be written again");
                 }
                 // Reserve space for the other files in this directory, such as the local lock.
-                if let Some(folder) = self.path.parent() {
-                    state_file::reserve(folder);
+                if let Some(dir) = self.path.parent() {
+                    state_file::reserve_space(dir);
                 }
                 Ok(())
             }
             Err(error) if error.is_full() => {
                 if self.problem.is_none() {
-                    let place = mount_point(&self.path);
+                    let mount = mount_point(&self.path);
                     let text = format!(
                         "no new work is started on this machine: {}; free some disk space (df -h {})",
                         chain(&error),
-                        place.display()
+                        mount.display()
                     );
                     warn!("{text}");
                     self.problem =
-                        Some(Verdict::new(Word::DiskFull, text).since(state.entered.wall));
+                        Some(Verdict::new(VerdictCode::DiskFull, text).since(state.entered.wall));
                 }
                 Ok(())
             }
@@ -84,55 +84,55 @@ impl Disk {
 
     /// Returns the effects that may start now, or none while the state is unsaved. Deferred effects
     /// come before the new ones, and are dropped if the state no longer waits for them.
-    pub fn ready(
+    pub fn take_ready_effects(
         &mut self,
         state: &State,
-        ordered: Vec<(EffectId, Effect)>,
+        new_effects: Vec<(EffectId, Effect)>,
     ) -> Vec<(EffectId, Effect)> {
         if self.problem.is_some() {
-            self.waiting.extend(ordered);
+            self.deferred_effects.extend(new_effects);
             return Vec::new();
         }
-        let waited = std::mem::take(&mut self.waiting);
-        waited.into_iter().filter(|(id, _)| is_awaited(state, *id)).chain(ordered).collect()
+        let deferred = std::mem::take(&mut self.deferred_effects);
+        deferred.into_iter().filter(|(id, _)| is_awaited(state, *id)).chain(new_effects).collect()
     }
 }
 
 fn is_awaited(state: &State, effect: EffectId) -> bool {
-    let by_cycle = matches!(&state.task, Task::Running { id, .. } if *id == effect);
+    let by_cycle = matches!(&state.task, PhaseTask::Running { id, .. } if *id == effect);
     by_cycle
-        || match &state.supply.task {
-            SupplyTask::Idle => false,
-            SupplyTask::Checking { id } | SupplyTask::Staging { id, .. } => *id == effect,
+        || match &state.preparation.task {
+            PreparationTask::Idle => false,
+            PreparationTask::Checking { id } | PreparationTask::Staging { id, .. } => *id == effect,
         }
 }
 
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
-    use lockkeeper_core::time::{BootId, Mono, Now};
+    use lockkeeper_core::time::{BootId, MonotonicTime, Now};
 
     use super::*;
 
     #[test]
-    fn nothing_is_begun_on_a_full_disk_and_what_is_still_awaited_is_begun_when_there_is_room() {
-        let now = Now { wall: Timestamp::UNIX_EPOCH, mono: Mono(0) };
+    fn effects_are_deferred_on_a_full_disk_and_start_later_if_still_awaited() {
+        let now = Now { wall: Timestamp::UNIX_EPOCH, mono: MonotonicTime(0) };
         let mut state = State::new("nonce".to_owned(), BootId("boot".to_owned()), now);
-        state.task = Task::Running { id: EffectId(2), tries: 0, since: None };
+        state.task = PhaseTask::Running { id: EffectId(2), tries: 0, since: None };
         let dir = tempfile::tempdir().unwrap();
-        let mut disk = Disk::new(dir.path().join("state.json"));
+        let mut disk = StateWriter::new(dir.path().join("state.json"));
         // Every write to /dev/full fails with ENOSPC.
         std::os::unix::fs::symlink("/dev/full", dir.path().join("state.json.spare")).unwrap();
-        disk.keep(&state, StateChange::Changed).unwrap();
+        disk.save(&state, StateChange::Changed).unwrap();
         let why = disk.problem().unwrap().text.clone();
         assert!(why.contains("No space left") && why.contains("free some disk space"), "{why}");
         let old = vec![(EffectId(1), Effect::Record)];
-        assert_eq!(disk.ready(&state, old), []);
-        assert_eq!(disk.ready(&state, vec![(EffectId(2), Effect::Release)]), []);
+        assert_eq!(disk.take_ready_effects(&state, old), []);
+        assert_eq!(disk.take_ready_effects(&state, vec![(EffectId(2), Effect::Release)]), []);
 
-        disk.keep(&state, StateChange::Unchanged).unwrap();
+        disk.save(&state, StateChange::Unchanged).unwrap();
         assert_eq!(disk.problem(), None);
-        assert_eq!(disk.ready(&state, Vec::new()), [(EffectId(2), Effect::Release)]);
-        assert_eq!(disk.ready(&state, Vec::new()), []);
+        assert_eq!(disk.take_ready_effects(&state, Vec::new()), [(EffectId(2), Effect::Release)]);
+        assert_eq!(disk.take_ready_effects(&state, Vec::new()), []);
     }
 }

@@ -1,7 +1,7 @@
 //! The agent's fatal errors, which prevent it from starting or make it exit.
 
 use lockkeeper_config as config;
-use lockkeeper_core::cycle::invariants::Broken;
+use lockkeeper_core::cycle::invariants::InvariantViolation;
 use lockkeeper_host::{node::NodeError, state_file::StateFileError};
 use lockkeeper_systemd::this_boot::BootError;
 
@@ -26,5 +26,5 @@ pub enum AgentError {
     /// A step of the state machine would violate an invariant. Acting on it could take machines
     /// down, so the agent exits and restarts from the previous state.
     #[error("refusing a step that would violate an invariant")]
-    Promise(#[from] Broken),
+    Invariant(#[from] InvariantViolation),
 }

@@ -3,43 +3,54 @@
 use lockkeeper_api::{
     Json,
     error::is_unknown_method,
-    executor::{Cycle, ExecutorProxy, HooksReport},
+    executor::{ExecutorProxy, HookCycleInfo, HooksReport},
 };
 use lockkeeper_core::cycle::{
-    hook::Point,
-    state::{Cause, Job, Phase, State},
+    hook::HookPoint,
+    state::{FailureCause, Job, Phase, State},
 };
 
-use super::calls::{CallError, parse};
+use super::executor_calls::{CallError, parse_response};
 
 /// Builds the description of the current cycle that is passed to hooks.
-pub(super) fn cycle(state: &State) -> Cycle {
+pub(super) fn cycle_info(state: &State) -> HookCycleInfo {
     let failure = match &state.phase {
         Phase::Failed { cause, reason, .. } | Phase::Undoing { cause, reason, .. } => {
             Some((*cause, reason.clone()))
         }
         _ => None,
     };
-    let (cause, failing): (Option<Cause>, Option<String>) = failure.unzip();
-    let of = |job: &Job| (job.plan.clone(), job.reason.clone(), job.always_reboot || job.at_boot);
-    let (plan, reason, reboots) = state.phase.job().map(of).unwrap_or_default();
+    let (cause, failing): (Option<FailureCause>, Option<String>) = failure.unzip();
+    let job_details =
+        |job: &Job| (job.plan.clone(), job.reason.clone(), job.always_reboot || job.at_boot);
+    let (plan, reason, reboots) = state.phase.job().map(job_details).unwrap_or_default();
     let rollback = state.phase.job().is_some_and(Job::is_rollback);
-    Cycle { phase: state.phase.word().to_owned(), plan, rollback, reason, reboots, cause, failing }
+    HookCycleInfo {
+        phase: state.phase.name().to_owned(),
+        plan,
+        rollback,
+        reason,
+        reboots,
+        cause,
+        failing,
+    }
 }
 
 /// Runs the hooks for `point` and waits for them. The call has no timeout, because each hook has
 /// its own. If a hook refuses, returns its reason.
 pub(super) async fn run(
     executor: &ExecutorProxy<'_>,
-    point: Point,
-    cycle: &Cycle,
+    point: HookPoint,
+    cycle: &HookCycleInfo,
 ) -> Result<Option<String>, CallError> {
     let cycle = Json::new(cycle).map_err(CallError::Argument)?;
-    let report = match executor.run_hooks(point.word(), cycle).await {
-        Ok(report) => parse(&report)?,
+    let report = match executor.run_hooks(point.name(), cycle).await {
+        Ok(report) => parse_response(&report)?,
         // An executor from before an upgrade may still be running and lack this method. In that
         // case no post-boot hooks are due.
-        Err(error) if point == Point::PostBoot && is_unknown_method(&error) => HooksReport::Done,
+        Err(error) if point == HookPoint::PostBoot && is_unknown_method(&error) => {
+            HooksReport::Done
+        }
         Err(error) => return Err(CallError::Reply(error)),
     };
     Ok(match report {

@@ -6,9 +6,9 @@ use std::{path::Path, time::Duration};
 use lockkeeper_config::settings::{Settings, Strategy};
 use lockkeeper_core::{
     cycle::{
-        adopt::{Startup, adopt, origin},
-        identity::Origin,
-        state::{FILE, SCHEMA, State},
+        adopt::{StartupFacts, adopt_state, state_origin},
+        identity::StateOrigin,
+        state::{SCHEMA, STATE_FILE_NAME, State},
     },
     error::chain,
     time::{BootId, Now},
@@ -26,24 +26,24 @@ pub(super) async fn load_state(
     boot: &BootId,
     now: Now,
 ) -> Result<(Option<State>, State), AgentError> {
-    let startup = Startup {
+    let startup = StartupFacts {
         fingerprint: node::fingerprint()?,
         boot: boot.clone(),
         random: node::nonce()?,
-        cloud_instance: node::instance().is_some(),
+        cloud_instance: node::cloud_instance_id().is_some(),
         in_fleet: matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock),
         now,
     };
-    let stored = state_file::read::<State>(&dir.join(FILE), SCHEMA)?;
+    let stored = state_file::read::<State>(&dir.join(STATE_FILE_NAME), SCHEMA)?;
     if let Some(template) = &stored
-        && origin(template, &startup.fingerprint, boot) == Some(Origin::AnotherMachine)
+        && state_origin(template, &startup.fingerprint, boot) == Some(StateOrigin::AnotherMachine)
     {
         warn!("the agent's state was copied from another machine: starting as a new installation");
         // Remove the template's files before writing the new state, so that the removal is repeated
         // after a power cut.
         discard_template_files(dir, settings, template).await?;
     }
-    Ok((stored.clone(), adopt(stored, &startup)))
+    Ok((stored.clone(), adopt_state(stored, &startup)))
 }
 
 async fn discard_template_files(
@@ -51,13 +51,13 @@ async fn discard_template_files(
     settings: &Settings,
     template: &State,
 ) -> Result<(), AgentError> {
-    for file in [reporter::TIMELINE_FILE, fleetlock::KEPT_FILE] {
+    for file in [reporter::TIMELINE_FILE, fleetlock::RETAINED_SLOT_FILE] {
         state_file::remove(&dir.join(file))?;
     }
     // A local lock was copied with the disk. The template machine releases its slot only in its own
     // copy, so release it here too.
     if let (store @ SlotStore::Local(_), Some(identity)) =
-        (configured::store(settings, dir), &template.identity)
+        (configured::store_from_settings(settings, dir), &template.identity)
     {
         let (groups, node) = (settings.lock_groups(), &identity.fingerprint.node);
         let release = Box::pin(store.release(&groups, node, &template.nonce, Duration::ZERO));

@@ -2,45 +2,45 @@
 //! timestamps them.
 
 use lockkeeper_core::{
-    channel::followed,
+    channel::release_state,
     container_images::pull,
     cycle::{event::Event, progress::Progress, verdict::Verdict},
-    lock::semaphore::Views,
-    reboot::stale::Report,
-    time::{Mono, Now},
+    lock::semaphore::GroupViews,
+    reboot::stale::StaleReport,
+    time::{MonotonicTime, Now},
 };
 use lockkeeper_host::clock;
 use tokio::sync::oneshot;
 
 /// A message to the driver's main loop.
 #[derive(Debug)]
-pub(super) enum Input {
+pub(super) enum DriverInput {
     /// An event for the state machine.
     Event(Event),
     /// The lock store's content, read for a D-Bus caller. The driver replies once it has processed
     /// it.
-    Look(Result<Views, String>, oneshot::Sender<()>),
+    StorePolled(Result<GroupViews, String>, oneshot::Sender<()>),
     /// The processes that still use replaced files. For display only.
-    Stale(Report),
+    StaleProcesses(StaleReport),
     /// The result of pulling container images.
-    Images(pull::Report),
+    ImagesPulled(pull::PullReport),
     /// The release that the channel offers to this node, or why it offers none.
-    Release(followed::Report),
+    ChannelStatus(release_state::ChannelReport),
     /// Informational verdicts from an update check, which affect no decision.
-    Notes(Vec<Verdict>),
+    CheckNotes(Vec<Verdict>),
     /// The host names of all machines that use this node id, if there is more than one.
-    Duplicates(Vec<String>),
+    DuplicateNodeId(Vec<String>),
     /// The progress of the running effect, or `None` when the effect has ended.
     Progress(Option<Progress>),
     /// A warning that a maintainer script seems to hang, or `None` to clear the warning.
     StalledScript(Option<Verdict>),
     /// An administrator's request. The reply says whether it was accepted.
-    Ask(Event, oneshot::Sender<Result<(), String>>),
+    AdminRequest(Event, oneshot::Sender<Result<(), String>>),
 }
 
 /// Reads the wall clock and the monotonic clock.
 pub(super) fn now() -> Now {
     let since_boot = clock::since_boot();
-    let mono = Mono(u64::try_from(since_boot.as_millis()).unwrap_or(u64::MAX));
+    let mono = MonotonicTime(u64::try_from(since_boot.as_millis()).unwrap_or(u64::MAX));
     Now { wall: clock::wall(), mono }
 }

@@ -7,31 +7,31 @@
 
 mod accept;
 pub mod alerts;
-mod beginning;
-mod calls;
 mod canary;
-mod command;
-mod connect;
 mod disk;
 mod driver;
 pub mod error;
+mod executor_calls;
 mod hooks;
 mod identity;
 mod input;
 mod last_good;
-mod messages;
-mod missed;
+mod lock_switch;
+mod missing_machines;
 pub mod network;
 mod notes;
+mod notifications;
 mod omaha;
 mod paths;
+mod policy;
 mod publisher;
 mod reporter;
 mod rollback;
+mod run_command;
 mod run_effect;
 mod service;
 mod snapshot;
 
 pub use self::error::AgentError;
-pub use self::paths::Paths;
+pub use self::paths::AgentPaths;
 pub use driver::Agent;

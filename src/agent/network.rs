@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use zbus::{Connection, fdo, names::BusName, proxy::CacheProperties};
 
 const NETWORK_MANAGER: &str = "org.freedesktop.NetworkManager";
-const LIMIT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The part of `org.freedesktop.NetworkManager(5)` that the agent uses.
 #[zbus::proxy(
@@ -36,10 +36,10 @@ pub enum NetworkError {
 /// Returns whether the default connection is metered. Returns `false` if `NetworkManager` is not
 /// running or does not know. Does not start `NetworkManager`.
 pub async fn is_metered(bus: &Connection) -> Result<bool, NetworkError> {
-    timeout(LIMIT, ask(bus)).await.unwrap_or(Err(NetworkError::Timeout))
+    timeout(QUERY_TIMEOUT, query_metered(bus)).await.unwrap_or(Err(NetworkError::Timeout))
 }
 
-async fn ask(bus: &Connection) -> Result<bool, NetworkError> {
+async fn query_metered(bus: &Connection) -> Result<bool, NetworkError> {
     let daemon = fdo::DBusProxy::new(bus).await?;
     let name = BusName::try_from(NETWORK_MANAGER)?;
     if !daemon.name_has_owner(name).await? {
@@ -51,8 +51,8 @@ async fn ask(bus: &Connection) -> Result<bool, NetworkError> {
         .build()
         .await?;
     let metered = manager.metered().await?;
-    Ok(MEANS_METERED.contains(&metered))
+    Ok(METERED_VALUES.contains(&metered))
 }
 
 /// `NM_METERED_YES` and `NM_METERED_GUESS_YES`.
-const MEANS_METERED: [u32; 2] = [1, 3];
+const METERED_VALUES: [u32; 2] = [1, 3];

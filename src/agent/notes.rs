@@ -11,17 +11,17 @@ use tracing::warn;
 const SCHEMA: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Document {
+struct StoredNotes {
     schema: u32,
     notes: Vec<Verdict>,
 }
 
-fn path(state_dir: &Path) -> PathBuf {
+fn notes_path(state_dir: &Path) -> PathBuf {
     state_dir.join("notes.json")
 }
 
 pub(super) fn load(state_dir: &Path) -> Vec<Verdict> {
-    let stored = state_file::read::<Document>(&path(state_dir), SCHEMA).ok().flatten();
+    let stored = state_file::read::<StoredNotes>(&notes_path(state_dir), SCHEMA).ok().flatten();
     stored.map(|document| document.notes).unwrap_or_default()
 }
 
@@ -30,8 +30,8 @@ pub(super) fn store(state_dir: &Path, notes: &[Verdict]) {
     if load(state_dir) == notes {
         return;
     }
-    let document = Document { schema: SCHEMA, notes: notes.to_vec() };
-    if let Err(error) = state_file::write(&path(state_dir), &document) {
+    let document = StoredNotes { schema: SCHEMA, notes: notes.to_vec() };
+    if let Err(error) = state_file::write(&notes_path(state_dir), &document) {
         warn!("{}", chain(&error));
     }
 }

@@ -5,141 +5,164 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use lockkeeper_api::executor::ExecutorProxy;
-use lockkeeper_config::settings::{Channel, Settings, Strategy};
+use lockkeeper_config::settings::{ChannelSettings, Settings, Strategy};
 use lockkeeper_core::{
     channel::{
-        followed::{Memory, Report},
         omaha::{
-            news::{News, news},
-            when::When,
+            progress::{UpdateProgress, progress_between},
+            timing::UpdateCheckTiming,
         },
-        paced::Paced,
+        pacing::PacerResponse,
+        release_state::{ChannelReport, NodeReleaseState},
     },
     cycle::state::State,
     error::chain,
 };
 use lockkeeper_download::{
     PacerError,
-    omaha::{Client, Server, Update},
+    omaha::{OmahaClient, OmahaServer, UpdateDemand},
 };
 use lockkeeper_host::clock;
 use semver::Version;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::{debug, warn};
 
-use super::calls::parse;
+use super::executor_calls::parse_response;
 
 /// Timeout for asking the executor which release is installed.
-const QUICK: Duration = Duration::from_secs(120);
+const RELEASE_QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Handle for querying the Omaha server and queueing reports to it.
 #[derive(Clone, Debug)]
-pub(super) struct Omaha {
-    client: Arc<Client>,
-    queue: UnboundedSender<(Server, Word)>,
+pub(super) struct OmahaHandle {
+    client: Arc<OmahaClient>,
+    queue: UnboundedSender<(OmahaServer, QueuedOmahaReport)>,
     /// Whether the server may be asked for an update now or only later.
-    when: When,
+    timing: UpdateCheckTiming,
 }
 
 /// A queued report for the Omaha server.
 #[derive(Debug)]
-enum Word {
-    News(News),
+enum QueuedOmahaReport {
+    Progress(UpdateProgress),
     /// The result of checking the release channel.
-    Looked {
+    ChannelChecked {
         current: Option<Version>,
         target: Option<Version>,
     },
 }
 
-impl Omaha {
+impl OmahaHandle {
     /// Starts the background task that sends reports.
     pub fn start(bus: zbus::Connection, node: String, name: String, state_dir: &Path) -> Self {
-        let (queue, words) = unbounded_channel();
-        let client = Arc::new(Client::new(node, name, state_dir.join("channel/omaha.json")));
-        tokio::spawn(tell(bus, Arc::clone(&client), words));
-        Self { client, queue, when: When::Later(None) }
+        let (queue, reports) = unbounded_channel();
+        let client = Arc::new(OmahaClient::new(node, name, state_dir.join("channel/omaha.json")));
+        tokio::spawn(send_reports(bus, Arc::clone(&client), reports));
+        Self { client, queue, timing: UpdateCheckTiming::Later(None) }
     }
 
     /// Returns a copy of the handle whose update-check timing follows `settings` at the current
     /// time.
-    pub fn under(&self, settings: &Settings) -> Self {
-        let acts = settings.strategy != Strategy::Off;
-        Self { when: When::of(acts.then_some(&settings.schedule), clock::wall()), ..self.clone() }
+    pub fn with_settings(&self, settings: &Settings) -> Self {
+        let may_act = settings.strategy != Strategy::Off;
+        Self {
+            timing: UpdateCheckTiming::from_schedule(
+                may_act.then_some(&settings.schedule),
+                clock::wall(),
+            ),
+            ..self.clone()
+        }
     }
 
     /// Returns when the channel's Omaha server will next be asked for an update, if that is
     /// deferred.
-    pub(crate) fn asks_at(&self, channel: &Channel) -> Option<Timestamp> {
-        Server::of(channel).and_then(|_| self.when.later())
+    pub(crate) fn next_query_at(&self, channel: &ChannelSettings) -> Option<Timestamp> {
+        OmahaServer::from_settings(channel).and_then(|_| self.timing.deferred_until())
     }
 
     /// Queues a report for each step of update progress between the states `old` and `new`.
-    pub fn tell(&self, channel: Option<&Channel>, old: &State, new: &State) {
-        for news in news(old, new) {
-            self.say(channel, Word::News(news));
+    pub fn report_progress(&self, channel: Option<&ChannelSettings>, old: &State, new: &State) {
+        for news in progress_between(old, new) {
+            self.enqueue(channel, QueuedOmahaReport::Progress(news));
         }
     }
 
     /// Queues the result of a channel check, so that the server learns if a release it offered is
     /// not being installed.
-    pub fn looked(&self, channel: Option<&Channel>, report: Option<&Report>) {
+    pub fn report_channel_check(
+        &self,
+        channel: Option<&ChannelSettings>,
+        report: Option<&ChannelReport>,
+    ) {
         let Some(report) = report.filter(|report| report.problem.is_none()) else { return };
         let (current, target) = (report.current.clone(), report.target.clone());
-        self.say(channel, Word::Looked { current, target });
+        self.enqueue(channel, QueuedOmahaReport::ChannelChecked { current, target });
     }
 
-    fn say(&self, channel: Option<&Channel>, word: Word) {
-        if let Some(server) = channel.and_then(Server::of) {
+    fn enqueue(&self, channel: Option<&ChannelSettings>, report: QueuedOmahaReport) {
+        if let Some(server) = channel.and_then(OmahaServer::from_settings) {
             // An error means that the task is gone, which only happens when the agent ends.
-            let _ = self.queue.send((server, word));
+            let _ = self.queue.send((server, report));
         }
     }
 
     /// Asks the Omaha server which release to install next. If `update` is not wanted, only pings
     /// the server.
-    pub async fn ask(
+    pub async fn query_next_release(
         &self,
-        channel: &Channel,
+        channel: &ChannelSettings,
         current: Option<&Version>,
-        update: Update,
-    ) -> Result<Paced, PacerError> {
-        let Some(server) = Server::of(channel) else { return Ok(Paced::default()) };
-        self.client.ask(&server, current, update, self.when).await
+        update: UpdateDemand,
+    ) -> Result<PacerResponse, PacerError> {
+        let Some(server) = OmahaServer::from_settings(channel) else {
+            return Ok(PacerResponse::default());
+        };
+        self.client.check_for_update(&server, current, update, self.timing).await
     }
 }
 
-async fn tell(
+async fn send_reports(
     bus: zbus::Connection,
-    client: Arc<Client>,
-    mut words: UnboundedReceiver<(Server, Word)>,
+    client: Arc<OmahaClient>,
+    mut reports: UnboundedReceiver<(OmahaServer, QueuedOmahaReport)>,
 ) {
-    let mut unheard = false;
-    while let Some((server, word)) = words.recv().await {
-        let said = match word {
-            Word::News(News::Healthy) => healthy(&bus, &client, &server).await,
-            Word::News(news) => client.tell(&server, news).await.map_err(|error| chain(&error)),
-            Word::Looked { current, target } => client
-                .looked(&server, current.as_ref(), target.as_ref())
+    let mut last_failed = false;
+    while let Some((server, report)) = reports.recv().await {
+        let result = match report {
+            QueuedOmahaReport::Progress(UpdateProgress::Healthy) => {
+                report_healthy(&bus, &client, &server).await
+            }
+            QueuedOmahaReport::Progress(news) => {
+                client.report_progress(&server, news).await.map_err(|error| chain(&error))
+            }
+            QueuedOmahaReport::ChannelChecked { current, target } => client
+                .report_channel_check(&server, current.as_ref(), target.as_ref())
                 .await
                 .map_err(|error| chain(&error)),
         };
-        match &said {
+        match &result {
             Ok(()) => {}
-            Err(why) if unheard => {
+            Err(why) if last_failed => {
                 debug!("cannot report the update's progress to the Omaha server: {why}");
             }
             Err(why) => warn!("cannot report the update's progress to the Omaha server: {why}"),
         }
-        unheard = said.is_err();
+        last_failed = result.is_err();
     }
 }
 
-async fn healthy(bus: &zbus::Connection, client: &Client, server: &Server) -> Result<(), String> {
+async fn report_healthy(
+    bus: &zbus::Connection,
+    client: &OmahaClient,
+    server: &OmahaServer,
+) -> Result<(), String> {
     let executor = ExecutorProxy::new(bus).await.map_err(|error| chain(&error))?;
-    let answer = tokio::time::timeout(QUICK, executor.releases()).await;
-    let answer = answer.map_err(|_| "the executor does not answer".to_owned())?;
-    let memory: Memory =
-        parse(&answer.map_err(|error| chain(&error))?).map_err(|error| chain(&error))?;
-    client.healthy(server, memory.current.as_ref()).await.map_err(|error| chain(&error))
+    let response = tokio::time::timeout(RELEASE_QUERY_TIMEOUT, executor.releases()).await;
+    let response = response.map_err(|_| "the executor does not answer".to_owned())?;
+    let release_state: NodeReleaseState =
+        parse_response(&response.map_err(|error| chain(&error))?).map_err(|error| chain(&error))?;
+    client
+        .report_healthy(server, release_state.current.as_ref())
+        .await
+        .map_err(|error| chain(&error))
 }

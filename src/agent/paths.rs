@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 /// The agent's configuration and state directories.
 #[derive(Clone, Debug)]
-pub struct Paths {
+pub struct AgentPaths {
     /// Root of the configuration tree (`/`).
     pub config_root: PathBuf,
     /// State directory (`/var/lib/lockkeeper`).

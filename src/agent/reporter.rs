@@ -14,9 +14,9 @@ use lockkeeper_core::{
     cycle::policy::Policy,
     error::chain,
     fleet::{
-        describe::{Source, describe},
+        describe::{RecordInputs, build_node_record},
         metrics,
-        record::{NodeRecord, Pace},
+        record::{NodeRecord, NodeTimings},
         timeline::{SCHEMA, Timeline},
     },
     time::Now,
@@ -24,11 +24,11 @@ use lockkeeper_core::{
 use lockkeeper_host::{node, state_file};
 use tracing::debug;
 
-use super::snapshot::Snapshot;
+use super::snapshot::AgentSnapshot;
 
 /// The metrics file is in the service's `RuntimeDirectory`, so it disappears when the agent stops
 /// instead of going stale.
-const METRICS: &str = "/run/lockkeeper-metrics/lockkeeper.prom";
+const METRICS_PATH: &str = "/run/lockkeeper-metrics/lockkeeper.prom";
 
 /// The name of the timeline in the state directory.
 pub(super) const TIMELINE_FILE: &str = "timeline.json";
@@ -36,37 +36,37 @@ pub(super) const TIMELINE_FILE: &str = "timeline.json";
 /// Maintains the timeline and the metrics file. Write errors are only logged, and never stop the
 /// agent.
 #[derive(Debug)]
-pub(super) struct Reporter {
-    file: PathBuf,
+pub(super) struct StatusReporter {
+    timeline_path: PathBuf,
     timeline: Timeline,
     /// The text last written to the metrics file.
     metrics: String,
 }
 
-impl Reporter {
+impl StatusReporter {
     pub(super) fn new(state_dir: &Path) -> Self {
-        let file = state_dir.join(TIMELINE_FILE);
-        let timeline = state_file::read(&file, SCHEMA).ok().flatten().unwrap_or_default();
-        Self { file, timeline, metrics: String::new() }
+        let timeline_path = state_dir.join(TIMELINE_FILE);
+        let timeline = state_file::read(&timeline_path, SCHEMA).ok().flatten().unwrap_or_default();
+        Self { timeline_path, timeline, metrics: String::new() }
     }
 
     /// Updates the timeline and the metrics file, and returns this node's record for the fleet.
-    pub(super) fn record(
+    pub(super) fn update_record(
         &mut self,
-        snapshot: &Snapshot,
+        snapshot: &AgentSnapshot,
         policy: &Policy,
         settings: &Settings,
         now: Now,
     ) -> NodeRecord {
-        let timeline = self.timeline.after(&snapshot.state, policy, now.wall);
+        let timeline = self.timeline.updated(&snapshot.state, policy, now.wall);
         if timeline != self.timeline {
             self.timeline = timeline;
-            if let Err(error) = state_file::write_in_place(&self.file, &self.timeline) {
+            if let Err(error) = state_file::write_in_place(&self.timeline_path, &self.timeline) {
                 debug!("{}", chain(&error));
             }
         }
         let secs = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
-        let source = Source {
+        let source = RecordInputs {
             state: &snapshot.state,
             policy,
             explanation: &snapshot.explanation,
@@ -74,8 +74,8 @@ impl Reporter {
             kept_back: &snapshot.kept_back(),
             groups: &snapshot.groups,
             versions: &node::versions(),
-            pace: Pace {
-                took: None,
+            pace: NodeTimings {
+                median_cycle_secs: None,
                 expected: secs(settings.lock.expected),
                 settle: secs(settings.lock.settle),
                 check: secs(
@@ -83,13 +83,15 @@ impl Reporter {
                 ),
             },
         };
-        let record =
-            NodeRecord { address: settings.balancer.address.clone(), ..describe(&source, now) };
-        let metrics = metrics::of_machine(&record);
+        let record = NodeRecord {
+            address: settings.balancer.address.clone(),
+            ..build_node_record(&source, now)
+        };
+        let metrics = metrics::render_machine_metrics(&record);
         if metrics != self.metrics {
-            match replace(Path::new(METRICS), &metrics) {
+            match write_world_readable(Path::new(METRICS_PATH), &metrics) {
                 Ok(()) => self.metrics = metrics,
-                Err(error) => debug!("cannot write {METRICS}: {error}"),
+                Err(error) => debug!("cannot write {METRICS_PATH}: {error}"),
             }
         }
         record
@@ -97,7 +99,7 @@ impl Reporter {
 }
 
 /// Replaces `file` atomically, and makes it world-readable despite the service's umask.
-fn replace(file: &Path, text: &str) -> io::Result<()> {
+fn write_world_readable(file: &Path, text: &str) -> io::Result<()> {
     let new = file.with_extension("new");
     fs::write(&new, text)?;
     fs::set_permissions(&new, Permissions::from_mode(0o644))?;

@@ -8,16 +8,16 @@ use lockkeeper_core::{cycle::rollback::RollbackRequest, packages::plan::PlanId, 
 use lockkeeper_host::clock;
 use zbus::Connection;
 
-use super::calls::{CallError, parse, within};
+use super::executor_calls::{CallError, call_with_timeout, parse_response};
 
 /// The preview hashes all saved packages, perhaps on a slow disk.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(600);
 /// The most packages that are listed by name in the reason of a rollback cycle.
-const NAMED: usize = 5;
+const MAX_NAMED_PACKAGES: usize = 5;
 
 /// Why a plan cannot be rolled back.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum RollbackRefusal {
     #[error("the last successful update is a different one: {}", .0.short())]
     OtherPlan(PlanId),
     /// The executor refused the rollback with this message.
@@ -30,30 +30,33 @@ pub(super) enum Refusal {
 /// Asks the executor which changes a rollback would make.
 pub(super) async fn preview(bus: &Connection) -> Result<RollbackPreview, CallError> {
     let executor = ExecutorProxy::new(bus).await?;
-    parse(&within(PREVIEW_TIMEOUT, executor.preview_rollback()).await?)
+    parse_response(&call_with_timeout(PREVIEW_TIMEOUT, executor.preview_rollback()).await?)
 }
 
 /// Returns the reason why `plan` cannot be rolled back, if there is one.
-pub(super) fn refusal(preview: &RollbackPreview, plan: &str) -> Option<Refusal> {
+pub(super) fn find_refusal(preview: &RollbackPreview, plan: &str) -> Option<RollbackRefusal> {
     let other = preview.plan.as_ref().filter(|kept| kept.as_str() != plan);
     other
         .cloned()
-        .map(Refusal::OtherPlan)
-        .or_else(|| preview.refused.clone().map(Refusal::Executor))
+        .map(RollbackRefusal::OtherPlan)
+        .or_else(|| preview.refused.clone().map(RollbackRefusal::Executor))
 }
 
 /// Builds the request of user `by` to roll back `plan`. Fails if that plan cannot be rolled back.
-pub(super) fn request(
+pub(super) fn build_request(
     preview: RollbackPreview,
     plan: &str,
     now: bool,
     by: &str,
-) -> Result<RollbackRequest, Refusal> {
-    if let Some(why) = refusal(&preview, plan) {
+) -> Result<RollbackRequest, RollbackRefusal> {
+    if let Some(why) = find_refusal(&preview, plan) {
         return Err(why);
     }
-    let (plan, until) = preview.plan.zip(preview.until).ok_or(Refusal::NothingKept)?;
-    let names = text::some(preview.packages.iter().map(|package| package.name.as_str()), NAMED);
+    let (plan, until) = preview.plan.zip(preview.until).ok_or(RollbackRefusal::NothingKept)?;
+    let names = text::abbreviated_list(
+        preview.packages.iter().map(|package| package.name.as_str()),
+        MAX_NAMED_PACKAGES,
+    );
     let reason = format!("rollback of {names}, requested by {by}");
     Ok(RollbackRequest { plan, reason, at: clock::wall(), until, now, refused: None })
 }

@@ -3,32 +3,32 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use lockkeeper_api::agent::{LockDoc, LockError, SCHEMA, StatusDoc, SupplyDoc};
-use lockkeeper_config::{notify::Notify, settings::Settings};
+use lockkeeper_api::agent::{LockDoc, LockError, PreparationDoc, SCHEMA, StatusDoc};
+use lockkeeper_config::{notify::NotifySettings, settings::Settings};
 use lockkeeper_core::{
-    channel::followed,
+    channel::release_state,
     container_images::pull,
     cycle::{
         explain::{Explanation, explain},
         gate,
         policy::Policy,
         progress::Progress,
-        state::{State, SupplyTask},
-        verdict::{Verdict, Word},
+        state::{PreparationTask, State},
+        verdict::{Verdict, VerdictCode},
     },
-    fleet::missed::Rules,
-    lock::semaphore::SlotsView,
+    fleet::missing::MissingMachinePolicy,
+    lock::semaphore::GroupView,
     packages::{choice::KeptBack, plan::PlanId},
-    reboot::stale::Report,
+    reboot::stale::StaleReport,
     time::Now,
-    window::{NotYet, Opening},
+    window::{WindowStatus, WindowWaitReason},
     workloads::health::Evidence,
 };
 use lockkeeper_lock::{NodeRecord, SlotStore};
 
 /// The agent's state, settings and explanation at one point in time.
 #[derive(Clone, Debug)]
-pub struct Snapshot {
+pub struct AgentSnapshot {
     pub state: State,
     /// The verdicts that `rebootctl explain` shows.
     pub explanation: Explanation,
@@ -47,9 +47,9 @@ pub struct Snapshot {
     /// The status record that is published to the fleet. The driver fills it in.
     pub record: NodeRecord,
     /// Which notifications are sent, and where.
-    pub notify: Notify,
+    pub notify: NotifySettings,
     /// The policy for machines that have stopped reporting.
-    pub fleet: Rules,
+    pub fleet: MissingMachinePolicy,
     /// Why a changed configuration has not taken effect.
     pub config_problem: Option<String>,
     /// The active lock store.
@@ -58,8 +58,8 @@ pub struct Snapshot {
     pub progress: Option<Progress>,
 }
 
-impl Snapshot {
-    pub fn of(
+impl AgentSnapshot {
+    pub fn new(
         state: &State,
         policy: &Policy,
         settings: &Settings,
@@ -70,12 +70,12 @@ impl Snapshot {
         let mut explanation = explain(state, policy, now);
         explanation.also.extend(config_problem.map(|why| {
             let text = format!("the changed configuration is not in force: {why}");
-            Verdict::new(Word::ConfigurationPending, text)
+            Verdict::new(VerdictCode::ConfigurationPending, text)
         }));
         Self {
             state: state.clone(),
             explanation,
-            window: window_words(state, policy, now),
+            window: describe_window(state, policy, now),
             strategy: settings.strategy.name(),
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),
@@ -92,21 +92,21 @@ impl Snapshot {
 
     /// Adds the verdicts about processes that still use replaced files.
     #[must_use]
-    pub(crate) fn with_stale(mut self, report: &Report) -> Self {
+    pub(crate) fn with_stale_report(mut self, report: &StaleReport) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }
 
     /// Adds the verdicts about pulling container images.
     #[must_use]
-    pub(crate) fn with_images(mut self, report: &pull::Report) -> Self {
+    pub(crate) fn with_pull_report(mut self, report: &pull::PullReport) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }
 
     /// Adds the verdicts about the release that the channel offers to this node.
     #[must_use]
-    pub(crate) fn with_release(mut self, report: &followed::Report) -> Self {
+    pub(crate) fn with_channel_report(mut self, report: &release_state::ChannelReport) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }
@@ -114,7 +114,7 @@ impl Snapshot {
     /// Adds informational verdicts, which affect no decision.
     #[must_use]
     pub(crate) fn with_notes<'a>(mut self, notes: impl Iterator<Item = &'a Verdict>) -> Self {
-        notes.for_each(|note| self.explanation.add(note.clone()));
+        notes.for_each(|note| self.explanation.add_note(note.clone()));
         self
     }
 
@@ -124,19 +124,20 @@ impl Snapshot {
     }
 
     /// Returns how many update checks have finished, including the staging that followed them.
-    pub(crate) fn checks_ended(&self) -> u64 {
-        let running = self.state.supply.task != SupplyTask::Idle;
-        self.state.supply.checks.saturating_sub(running.into())
+    pub(crate) fn finished_checks(&self) -> u64 {
+        let running = self.state.preparation.task != PreparationTask::Idle;
+        self.state.preparation.checks.saturating_sub(running.into())
     }
 
     /// Builds the response to the D-Bus method `Check`.
-    pub(crate) fn supply_doc(&self) -> SupplyDoc {
+    pub(crate) fn preparation_doc(&self) -> PreparationDoc {
         let Explanation { verdict, also } = &self.explanation;
-        let broken_source = Some(verdict).filter(|verdict| verdict.is(Word::SourceSilent));
-        SupplyDoc {
+        let broken_source =
+            Some(verdict).filter(|verdict| verdict.has_code(VerdictCode::SourceSilent));
+        PreparationDoc {
             staged: self.state.staged.as_ref().map(|staged| staged.plan.clone()),
             kept_back: self.kept_back(),
-            problem: self.state.supply.problem.clone(),
+            problem: self.state.preparation.problem.clone(),
             also: broken_source.into_iter().chain(also).cloned().collect(),
             details: None,
         }
@@ -147,7 +148,7 @@ impl Snapshot {
     pub fn kept_back(&self) -> Vec<KeptBack> {
         let refused = self.state.refused.iter().filter(|_| self.state.staged.is_none());
         let refused = refused.flat_map(|refused| refused.packages.iter());
-        self.state.supply.kept_back.iter().chain(refused).cloned().collect()
+        self.state.preparation.kept_back.iter().chain(refused).cloned().collect()
     }
 
     /// Builds the response to the D-Bus method `Status`. `nodes` holds the fleet's records, and is
@@ -160,7 +161,7 @@ impl Snapshot {
             name: self.name.clone(),
             strategy: self.strategy.to_owned(),
             groups: self.groups.clone(),
-            phase: self.state.phase.word().to_owned(),
+            phase: self.state.phase.name().to_owned(),
             verdict: self.explanation.verdict.clone(),
             also: self.explanation.also.clone(),
             boot_id: self.state.boot_id.0.clone(),
@@ -171,53 +172,55 @@ impl Snapshot {
                 Evidence::No | Evidence::Unknown { .. } => Vec::new(),
             },
             reboot_requested: self.state.request.is_some(),
-            last_check: self.state.supply.last_ok,
+            last_check: self.state.preparation.last_ok,
             last_cycle: self.state.last.clone(),
             last_reboot: self.state.reboots.last.as_ref().map(|arrival| arrival.at.wall),
             progress: self.progress.clone(),
             window: self.window.clone(),
             config_problem: self.config_problem.clone(),
-            locks: self.locks(nodes),
+            locks: self.lock_docs(nodes),
         }
     }
 
-    fn locks(&self, nodes: &BTreeMap<String, NodeRecord>) -> Vec<LockDoc> {
+    fn lock_docs(&self, nodes: &BTreeMap<String, NodeRecord>) -> Vec<LockDoc> {
         let phase = |node: &str| nodes.get(node).map(|r| r.phase.clone()).unwrap_or_default();
-        let seen = &self.state.store;
-        let error = seen
+        let store = &self.state.store;
+        let error = store
             .error
             .as_ref()
             .map(|(text, since)| LockError { text: text.clone(), since: Some(*since) });
-        let view = |group: &String| seen.view.as_ref().and_then(|views| views.get(group));
+        let view = |group: &String| store.view.as_ref().and_then(|views| views.get(group));
         let lock = |group: &String| {
             let doc = match view(group) {
-                Some(view) => LockDoc::of(group, view, seen.at, phase),
+                Some(view) => LockDoc::from_view(group, view, store.at, phase),
                 None => LockDoc { group: group.clone(), ..LockDoc::default() },
             };
             LockDoc { error: error.clone(), ..doc }
         };
         // Omit the group for etcd members while no node uses it.
         let used = |group: &&String| {
-            self.groups.contains(group) || view(group).is_some_and(|v| *v != SlotsView::default())
+            self.groups.contains(group) || view(group).is_some_and(|v| *v != GroupView::default())
         };
         self.lock_groups.iter().filter(used).map(lock).collect()
     }
 }
 
-fn window_words(state: &State, policy: &Policy, now: Now) -> String {
-    let plan = gate::wanted(state, policy).and_then(|job| job.plan);
-    let place = policy.place(plan.as_ref().map_or("", PlanId::as_str));
+fn describe_window(state: &State, policy: &Policy, now: Now) -> String {
+    let plan = gate::pending_job(state, policy).and_then(|job| job.plan);
+    let place = policy.spread_position(plan.as_ref().map_or("", PlanId::as_str));
     let next = |at: Option<jiff::Timestamp>| at.map_or("never".to_owned(), |at| format!("at {at}"));
-    match policy.schedule.at(now.wall, place) {
-        Opening::Open { closes: None } => "always open".to_owned(),
-        Opening::Open { closes: Some(at) } => format!("now, closes at {at}"),
-        Opening::OpenButWaiting { why: NotYet::Spread, next: at, .. } => {
+    match policy.schedule.status_at(now.wall, place) {
+        WindowStatus::Open { closes: None } => "always open".to_owned(),
+        WindowStatus::Open { closes: Some(at) } => format!("now, closes at {at}"),
+        WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, next: at, .. } => {
             format!("now; this node's turn comes {}", next(at))
         }
-        Opening::OpenButWaiting { why: NotYet::TooShort, next: at, .. } => {
+        WindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, next: at, .. } => {
             format!("now, but too little time is left; next {}", next(at))
         }
-        Opening::Closed { next: at } => format!("closed; next {}", next(at)),
-        Opening::Frozen { reason, next: at } => format!("frozen ({reason}); next {}", next(at)),
+        WindowStatus::Closed { next: at } => format!("closed; next {}", next(at)),
+        WindowStatus::Frozen { reason, next: at } => {
+            format!("frozen ({reason}); next {}", next(at))
+        }
     }
 }

@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::{
-        command::Turn, explain::Explanation, progress::Progress, state::LastCycle, verdict::Verdict,
+        command::CommandTurn, explain::Explanation, progress::Progress, state::LastCycle,
+        verdict::Verdict,
     },
-    fleet::{messages::outbox::Tested, overview::Fleet, record::NodeRecord},
+    fleet::{messages::outbox::TransportTestResult, overview::Fleet, record::NodeRecord},
     lock::{
-        change::Change,
-        history::Entry,
-        semaphore::{Halt, SlotsView, Ticket},
+        change::SemaphoreChange,
+        history::HistoryEntry,
+        semaphore::{GroupView, Halt, Ticket},
     },
-    packages::{choice::KeptBack, denied::Lift, plan::Plan},
-    workloads::outlook::Outlook,
+    packages::{choice::KeptBack, denied::DenialsToLift, plan::Plan},
+    workloads::outlook::RebootOutlook,
 };
 use serde::{Deserialize, Serialize};
 use zbus::fdo;
@@ -83,7 +84,7 @@ pub struct StatusDoc {
 /// The reply to `Turn`: the progress of a `rebootctl run` request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TurnDoc {
-    pub turn: Turn,
+    pub turn: CommandTurn,
     /// Why the request is waiting, or why it has ended.
     pub why: Verdict,
 }
@@ -154,7 +155,7 @@ pub struct LockError {
 
 /// The reply to `Check`: the result of checking for updates and staging them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SupplyDoc {
+pub struct PreparationDoc {
     /// The plan that is staged after the check.
     pub staged: Option<Plan>,
     /// Packages that have a newer version but are not being upgraded.
@@ -204,15 +205,15 @@ impl LockDoc {
     /// Builds the document from a snapshot of a lock group. `phase` maps a holder's node id to the
     /// name of its phase.
     #[must_use]
-    pub fn of(
+    pub fn from_view(
         group: &str,
-        view: &SlotsView,
+        view: &GroupView,
         seen: Option<Timestamp>,
         phase: impl Fn(&str) -> String,
     ) -> Self {
         Self {
             group: group.to_owned(),
-            available: view.slots.available(),
+            available: view.slots.available_slots(),
             max: view.slots.max,
             holders: view
                 .slots
@@ -272,7 +273,7 @@ interface! {
     fn message_problems() -> Json<Vec<String>>;
     /// Returns the history of a lock group, oldest entry first. An empty `group` selects this
     /// node's first group.
-    fn history(group: &str) -> Json<Vec<Entry>>;
+    fn history(group: &str) -> Json<Vec<HistoryEntry>>;
 
     signals {
         /// Reports the progress of staging or installation, at most once a second. `doing` is empty
@@ -289,9 +290,9 @@ interface! {
     /// `package` is empty.
     fn changelogs(package: &str) -> Json<Vec<Changelog>>;
     /// Predicts what a reboot would do to each running workload.
-    fn workloads() -> Json<Outlook>;
+    fn workloads() -> Json<RebootOutlook>;
     /// Checks for updates and stages them. Returns when both are done.
-    fn check() -> Json<SupplyDoc>;
+    fn check() -> Json<PreparationDoc>;
     /// Requests immediate installation of the staged plan, with a reboot only if one is needed.
     fn apply();
     /// Previews the rollback of the last confirmed update.
@@ -316,11 +317,11 @@ interface! {
     /// Cancels a requested reboot or rollback.
     fn cancel();
     /// Sends a test notification to every configured destination.
-    fn notify_test() -> Json<Vec<Tested>>;
+    fn notify_test() -> Json<Vec<TransportTestResult>>;
     /// Allows an update that failed on this machine to be tried again, and checks for updates.
     /// `name` is a version, a prefix of a plan's or an image's id, or an image name.
-    fn allow(name: &str) -> Json<Lift>;
+    fn allow(name: &str) -> Json<DenialsToLift>;
     /// Applies an administrative change to a lock group, and returns the lock's state before and
     /// after. An empty `group` selects this node's first group.
-    fn admin(group: &str, change: Json<Change>) -> Json<(LockDoc, LockDoc)>;
+    fn admin(group: &str, change: Json<SemaphoreChange>) -> Json<(LockDoc, LockDoc)>;
 }

@@ -35,7 +35,7 @@ impl Error {
 
     /// Builds an [`Error::InvalidArgument`] from `error` and all its causes.
     #[must_use]
-    pub fn invalid(error: &(dyn StdError + 'static)) -> Self {
+    pub fn invalid_argument(error: &(dyn StdError + 'static)) -> Self {
         Self::InvalidArgument(chain(error))
     }
 }
@@ -43,7 +43,7 @@ impl Error {
 /// Returns the name and message of a D-Bus error reply. Returns `None` for other errors, such as a
 /// lost bus connection.
 #[must_use]
-pub fn reply(error: &zbus::Error) -> Option<(String, String)> {
+pub fn parse_error_reply(error: &zbus::Error) -> Option<(String, String)> {
     use zbus::DBusError;
 
     match error {
@@ -63,5 +63,6 @@ pub fn reply(error: &zbus::Error) -> Option<(String, String)> {
 /// since before an upgrade.
 #[must_use]
 pub fn is_unknown_method(error: &zbus::Error) -> bool {
-    reply(error).is_some_and(|(name, _)| name == "org.freedesktop.DBus.Error.UnknownMethod")
+    parse_error_reply(error)
+        .is_some_and(|(name, _)| name == "org.freedesktop.DBus.Error.UnknownMethod")
 }

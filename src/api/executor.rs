@@ -4,22 +4,22 @@
 //! and JSON is readable in `busctl monitor`.
 
 use lockkeeper_core::{
-    channel::{followed, paced::Paced},
+    channel::{pacing::PacerResponse, release_state},
     container_images::pull,
-    cycle::{progress::Progress, state::Cause, verdict::Verdict},
-    images::Name,
+    cycle::{progress::Progress, state::FailureCause, verdict::Verdict},
+    images::SlotName,
     packages::{
-        canary::Ripe,
+        canary::SoakedVersions,
         choice::KeptBack,
-        denied::{Denials, Lift},
+        denied::{Denials, DenialsToLift},
         plan::{Plan, PlanId},
-        stalled::Script,
-        unfinished::Unfinished,
+        stalled::ScriptSample,
+        unfinished::UnfinishedPackages,
     },
-    reboot::stale::Report,
+    reboot::stale::StaleReport,
     workloads::{
-        health::{Awaited, Evidence, HealthReport},
-        outlook::Outlook,
+        health::{Evidence, HealthReport, StartingWorkload},
+        outlook::RebootOutlook,
     },
 };
 use semver::Version;
@@ -40,10 +40,10 @@ pub struct CheckReport {
     pub choice: String,
     /// The services that still use replaced files, or `None` if that could not be determined.
     #[serde(default)]
-    pub stale: Option<Report>,
+    pub stale: Option<StaleReport>,
     /// The release channel's offer for this node, if the node follows a channel.
     #[serde(default)]
-    pub release: Option<followed::Report>,
+    pub release: Option<release_state::ChannelReport>,
     /// Informational verdicts for administrators. They affect no decision.
     #[serde(default)]
     pub notes: Vec<Verdict>,
@@ -58,11 +58,12 @@ pub struct PlanDetails {
     pub release: Option<Version>,
     /// The image slot that holds the plan's system image, if it has one.
     #[serde(default)]
-    pub slot: Option<Name>,
+    pub slot: Option<SlotName>,
     /// The details of each package, in the plan's order.
     pub packages: Vec<PackageDetails>,
     /// The packages that cannot be rolled back, each with its version and the reason.
-    #[serde(rename = "without_way_back")] pub without_way_back: Vec<String>,
+    #[serde(rename = "without_way_back")]
+    pub without_rollback: Vec<String>,
     /// Obsolete kernel packages, which are removed once the update is confirmed.
     #[serde(default)]
     pub old_kernels: Vec<String>,
@@ -82,13 +83,14 @@ pub struct PackageDetails {
     /// Whether the old version stays in use until the machine reboots.
     pub asks_for_reboot: bool,
     /// How the package would be rolled back, or `None` if that is not, or no longer, known.
-    #[serde(rename = "way_back")] pub way_back: Option<Back>,
+    #[serde(rename = "way_back")]
+    pub rollback: Option<PackageRollback>,
 }
 
 /// How a package would be rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "by")]
-pub enum Back {
+pub enum PackageRollback {
     /// The rollback removes the package, because it was not installed before.
     Remove,
     /// The rollback installs the previous version as downloaded from the archive.
@@ -96,9 +98,7 @@ pub enum Back {
     /// The rollback installs a package that was rebuilt from the previously installed files.
     Repacked,
     /// The package cannot be rolled back.
-    Missing {
-        why: String,
-    },
+    Missing { why: String },
 }
 
 /// One package's entry in the reply to `Changelogs`.
@@ -114,7 +114,7 @@ pub struct Changelog {
     pub text: Option<String>,
 }
 
-/// The reply to `Apply` and `Finish`: how an installation ended.
+/// The reply to `Apply` and `FinishApplyAtBoot`: how an installation ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
 pub enum ApplyReport {
@@ -122,9 +122,7 @@ pub enum ApplyReport {
     Applied,
     /// Nothing was changed, for example because the staged files are missing or damaged, or another
     /// package manager is running.
-    Refused {
-        reason: String,
-    },
+    Refused { reason: String },
     /// The plan is not fully installed, and the system may have been changed.
     Failed {
         /// A short error message from apt, dpkg or the transaction runner.
@@ -132,15 +130,16 @@ pub enum ApplyReport {
         /// The failure is confined to specific packages, which future plans leave out. Neither the
         /// machine nor the other packages are at fault.
         #[serde(default)]
-        #[serde(rename = "alone")] alone: bool,
+        #[serde(rename = "alone")]
+        confined_to_packages: bool,
     },
 }
 
-/// The reply to `Undo` and `RollBack`. Version 0.1 sends and reads only the [`RollbackReport`].
+/// The reply to `RollBack` and `RollBack`. Version 0.1 sends and reads only the [`RollbackReport`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UndoAnswer {
+pub struct RollbackReply {
     #[serde(flatten)]
-    pub report: UndoReport,
+    pub report: RollbackReport,
     /// Files, users and packages that the rollback left in place, and bookkeeping errors. One
     /// sentence each.
     #[serde(default)]
@@ -150,8 +149,8 @@ pub struct UndoAnswer {
     pub log: Option<String>,
 }
 
-impl From<UndoReport> for UndoAnswer {
-    fn from(report: UndoReport) -> Self {
+impl From<RollbackReport> for RollbackReply {
+    fn from(report: RollbackReport) -> Self {
         Self { report, notes: Vec::new(), log: None }
     }
 }
@@ -159,14 +158,12 @@ impl From<UndoReport> for UndoAnswer {
 /// How a rollback ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
-pub enum UndoReport {
+pub enum RollbackReport {
     /// The rollback succeeded: the node has exactly the packages it had before the update.
     Undone,
     /// Nothing was changed, for example because no rollback was prepared, or another package
     /// manager is running.
-    Impossible {
-        reason: String,
-    },
+    Impossible { reason: String },
     /// The rollback did not restore the previous state, and may have changed the system.
     Failed {
         /// How the system differs from its state before the update.
@@ -183,9 +180,7 @@ pub enum RebootReport {
     /// The given boot id is not the current one, so the requested reboot has already happened.
     AlreadyHappened,
     /// The plan cannot be installed during the next boot, so no reboot was started.
-    NotReady {
-        reason: String,
-    },
+    NotReady { reason: String },
     /// logind or a shutdown inhibitor refused the reboot, so none was started.
     Refused {
         /// The program that refused the reboot, and its reason.
@@ -193,20 +188,21 @@ pub enum RebootReport {
     },
 }
 
-/// The reply to `Lacks`: the parts of a system image that still have to be downloaded.
+/// The reply to `MissingImageData`: the parts of a system image that still have to be downloaded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Lacks {
+pub enum MissingImageData {
     /// The complete image is already in an image slot.
     Nothing,
     /// The indices of the missing chunks, as half-open ranges.
-    #[serde(rename = "pieces")] Pieces(Vec<(u32, u32)>),
+    #[serde(rename = "pieces")]
+    Chunks(Vec<(u32, u32)>),
 }
 
 /// The description of the current cycle that `RunHooks` passes to hooks. Its texts are only
 /// informational; `plan` is the exception.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cycle {
+pub struct HookCycleInfo {
     /// The name of the current phase ([`Phase::name`](lockkeeper_core::cycle::state::Phase::name)).
     pub phase: String,
     /// The plan that the cycle installs or rolls back, if any.
@@ -219,19 +215,19 @@ pub struct Cycle {
     /// Whether the cycle will reboot even if the plan does not require it.
     pub reboots: bool,
     /// The step at which the cycle failed, if it did.
-    pub cause: Option<Cause>,
+    pub cause: Option<FailureCause>,
     /// A human-readable description of the failure, if the cycle failed.
     pub failing: Option<String>,
 }
 
-impl Cycle {
+impl HookCycleInfo {
     /// The maximum length of each text field, in characters.
-    const LONGEST: usize = 4096;
+    const MAX_FIELD_CHARS: usize = 4096;
 
     /// Truncates each text field to `MAX_FIELD_CHARS` characters.
     #[must_use]
-    pub fn bounded(self) -> Self {
-        let cut = |text: String| text.chars().take(Self::LONGEST).collect();
+    pub fn with_truncated_fields(self) -> Self {
+        let cut = |text: String| text.chars().take(Self::MAX_FIELD_CHARS).collect();
         Self {
             phase: cut(self.phase),
             reason: cut(self.reason),
@@ -243,7 +239,7 @@ impl Cycle {
     /// Returns whether the cycle is in the `restoring` phase, in which the workloads have just been
     /// restarted.
     #[must_use]
-    pub fn restores(&self) -> bool {
+    pub fn is_restoring(&self) -> bool {
         self.phase == "restoring"
     }
 }
@@ -268,14 +264,14 @@ interface! {
     /// Refreshes the executor's private package lists, and returns the update to install.
     /// `verified` lists the versions that the canary group allows, if the node follows one. `paced`
     /// is the release that an update server offers next, if one is configured.
-    fn check(verified: JsonOrEmpty<Ripe>, paced: JsonOrEmpty<Paced>) -> Json<CheckReport>;
+    fn check(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>) -> Json<CheckReport>;
     /// Returns the executor's stored state about channel releases.
-    fn releases() -> Json<followed::Memory>;
+    fn releases() -> Json<release_state::NodeReleaseState>;
     /// Returns the updates that failed on this machine and are not retried.
     fn denied() -> Json<Denials>;
     /// Allows denied updates to be tried again. The agent, not the executor, handles the plan ids
     /// in `lift`.
-    fn allow(lift: Json<Lift>);
+    fn allow(lift: Json<DenialsToLift>);
     /// Stops counting the named workloads and checks as failures of this node. The names are those
     /// that `Verify` reports.
     fn excuse(names: Vec<&str>);
@@ -288,26 +284,26 @@ interface! {
     fn stage(plan: &str);
     /// Returns the chunks of an image plan that must be downloaded. Chunks that already exist in an
     /// image slot are copied first, which takes a while.
-    fn lacks(plan: &str) -> Json<Lacks>;
-    /// Receives an image's chunks through a pipe, in the format of `lockkeeper_pieces::wire`, and
+    fn lacks(plan: &str) -> Json<MissingImageData>;
+    /// Receives an image's chunks through a pipe, in the format of `lockkeeper_chunks::wire`, and
     /// makes its image slot available.
     fn take_image(plan: &str, pieces: zbus::OwnedFd);
     /// Pulls newer images for the running containers, as far as the configuration allows. Local
     /// tags keep pointing to the same images.
-    fn pull_images() -> Json<pull::Report>;
+    fn pull_images() -> Json<pull::PullReport>;
     /// Cancels every running or waiting `Check`, `Stage` and `PullImages`, whoever called it, and returns when they
-    /// have stopped. Also waits for `Lacks`, and for `TakeImage`, which ends when its pipe is closed.
+    /// have stopped. Also waits for `MissingImageData`, and for `TakeImage`, which ends when its pipe is closed.
     fn cancel_downloads();
     /// Returns the progress of staging, installing or rolling back a plan.
     fn progress(plan: &str) -> Json<Option<Progress>>;
     /// Returns the maintainer script that an installation, a rollback or a repair is currently
     /// running.
-    fn running_script() -> Json<Option<Script>>;
+    fn running_script() -> Json<Option<ScriptSample>>;
     /// Returns why the current selection rules or the plan's release forbid installing `plan`. If
     /// `plan` is empty, returns why the state of the image slots forbids a reboot.
     fn against(plan: &str) -> Json<Option<String>>;
     /// Reports any running package manager, and any half-installed packages.
-    fn unfinished() -> Json<Unfinished>;
+    fn unfinished() -> Json<UnfinishedPackages>;
     /// Completes an interrupted dpkg run as far as possible, in a transient unit, and waits for the
     /// result.
     fn repair();
@@ -321,30 +317,30 @@ interface! {
     fn finish(plan: &str) -> Json<ApplyReport>;
     /// Rolls back a plan to exactly the packages that were installed before it. Runs in a transient
     /// unit, like `Apply`.
-    fn undo(plan: &str) -> Json<UndoAnswer>;
+    fn undo(plan: &str) -> Json<RollbackReply>;
     /// Previews the rollback of the last confirmed update.
     fn preview_rollback() -> Json<RollbackPreview>;
-    /// Like `Undo`, but for the last confirmed update. Also denies the package versions of that
+    /// Like `RollBack`, but for the last confirmed update. Also denies the package versions of that
     /// update.
-    fn roll_back(plan: &str) -> Json<UndoAnswer>;
+    fn roll_back(plan: &str) -> Json<RollbackReply>;
     /// Returns whether the machine needs a reboot, and why.
     fn reboot_evidence() -> Json<Evidence>;
     /// Warns logged-in users that maintenance starts in `secs` seconds.
     fn announce(secs: u64);
     /// Predicts what a reboot would do to each running workload.
-    fn workloads() -> Json<Outlook>;
+    fn workloads() -> Json<RebootOutlook>;
     /// Saves the list of running workloads to disk, replacing the previous workload record.
     fn record();
     /// Runs the hooks that are due at a [`HookPoint`](lockkeeper_core::cycle::hook::HookPoint),
     /// each with its own timeout.
-    fn run_hooks(point: &str, cycle: Json<Cycle>) -> Json<HooksReport>;
+    fn run_hooks(point: &str, cycle: Json<HookCycleInfo>) -> Json<HooksReport>;
     /// Asks the administrator's programs in `gone.d` whether a machine that has stopped reporting
     /// is permanently gone. Returns an explanation if it is.
     fn gone(node: &str, name: &str, instance: &str) -> Json<Option<String>>;
     /// Restarts the services that use files replaced by `plan`, after an update without a reboot.
     /// Waits for each restart, and restarts the agent last. Returns the services that are still
     /// stale.
-    fn restart_stale(plan: &str) -> Json<Report>;
+    fn restart_stale(plan: &str) -> Json<StaleReport>;
     /// Starts the recorded workloads that are not running, waits for each, and returns their names.
     /// First gives systemd and the container engines `grace_secs` seconds to start them.
     fn restore(grace_secs: u64) -> Json<Vec<String>>;
@@ -357,7 +353,7 @@ interface! {
     fn verify(plan: &str, or_undone: bool) -> Json<HealthReport>;
     /// Returns the workloads that systemd and the container engines are still starting, which a
     /// rollback or a reboot would interrupt.
-    fn awaited() -> Json<Vec<Awaited>>;
+    fn awaited() -> Json<Vec<StartingWorkload>>;
     /// Returns the running work, including jobs and deployments, that taking the node down now
     /// would interrupt. One sentence each.
     fn at_work() -> Json<Vec<String>>;

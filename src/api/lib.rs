@@ -19,10 +19,16 @@ pub const PROBE_FAILED: u8 = 1;
 /// The exit status of `rebootctl probe` if no request was sent.
 pub const PROBE_NOT_RUN: u8 = 3;
 
-#[allow(unused_parens, reason = "`interface!` wraps each reply type in parentheses, so that no reply becomes `()`")]
+#[allow(
+    unused_parens,
+    reason = "`interface!` wraps each reply type in parentheses, so that no reply becomes `()`"
+)]
 pub mod agent;
 pub mod error;
-#[allow(unused_parens, reason = "`interface!` wraps each reply type in parentheses, so that no reply becomes `()`")]
+#[allow(
+    unused_parens,
+    reason = "`interface!` wraps each reply type in parentheses, so that no reply becomes `()`"
+)]
 pub mod executor;
 mod interface;
 mod json;

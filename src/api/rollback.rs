@@ -14,7 +14,7 @@ pub struct RollbackPreview {
     /// When the packages that were saved for the rollback expire.
     pub until: Option<Timestamp>,
     /// The packages that would be downgraded, removed or installed again.
-    pub packages: Vec<Change>,
+    pub packages: Vec<RollbackChange>,
     /// Packages that the update added and the rollback keeps, because the running kernel needs
     /// them.
     pub staying: Vec<String>,
@@ -28,7 +28,7 @@ pub struct RollbackPreview {
 
 /// One package's versions before and after a rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct RollbackChange {
     /// Package name, without architecture.
     pub name: String,
     /// Debian architecture.
@@ -39,10 +39,10 @@ pub struct Change {
     pub to: Option<String>,
 }
 
-impl Change {
+impl RollbackChange {
     /// Returns the package changes that would roll back `plan`.
     #[must_use]
-    pub fn reversing(plan: &Plan) -> Vec<Self> {
+    pub fn for_plan(plan: &Plan) -> Vec<Self> {
         let installed =
             plan.packages.iter().map(|p| (&p.name, &p.arch, Some(&p.to), p.from.as_ref()));
         let removed = plan.removes.iter().map(|p| (&p.name, &p.arch, None, Some(&p.version)));

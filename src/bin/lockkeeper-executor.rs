@@ -13,35 +13,35 @@ use anyhow::{Context as _, bail};
 use lockkeeper_api::PROBE_NOT_RUN;
 use lockkeeper_config::{
     self as config,
-    settings::{Services, Settings, Workloads},
+    settings::{ServiceRestartSettings, Settings, WorkloadSettings},
 };
 use lockkeeper_core::{
     digest::is_sha256,
     error::chain,
-    images::{Name, Retry},
+    images::{FailedImagePolicy, SlotName},
     packages::plan::PlanId,
-    reboot::stale::Mode,
+    reboot::stale::StaleRestartMode,
 };
 use lockkeeper_executor::{
-    Context, Rules,
-    packages::{at_boot, old_kernels, repair, run},
+    ExecutorContext, UpdateSettings,
+    packages::{at_boot, old_kernels, repair, transaction},
     serve,
     workloads::{as_user, network_probe},
 };
-use lockkeeper_host::layout::{EXECUTOR_STATE, Layout};
-use lockkeeper_images::{image_plan::Verb, slots::Slots};
+use lockkeeper_host::layout::{EXECUTOR_STATE_DIR, Layout};
+use lockkeeper_images::{image_plan::TrialCommand, slots::ImageSlots};
 use lockkeeper_logging as logging;
 use lockkeeper_packages::{
-    apt::way_back,
-    plans::{Outcome, Way},
+    apt::saved_packages,
+    plans::{Direction, TransactionOutcome},
 };
 use lockkeeper_systemd::Systemd;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The root directory under which configuration files are looked up.
-const ROOT: &str = "/";
+const CONFIG_ROOT: &str = "/";
 /// The timeout for a call to systemd, logind or the bus.
-const ANSWER: Duration = Duration::from_secs(60);
+const DBUS_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     if let Err(error) = logging::init() {
@@ -52,7 +52,7 @@ fn main() -> ExitCode {
     match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
         // Print the error instead of logging it, because the caller reads standard error.
-        Err(error) if args.first().is_some_and(|verb| verb == network_probe::VERB) => {
+        Err(error) if args.first().is_some_and(|verb| verb == network_probe::SUBCOMMAND) => {
             eprintln!("{error:#}");
             ExitCode::from(PROBE_NOT_RUN)
         }
@@ -71,28 +71,31 @@ fn run(args: &[String]) -> anyhow::Result<()> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match args[..] {
-        ["slots", ref verb @ ..] => runtime.block_on(slots(verb)),
+        ["slots", ref verb @ ..] => runtime.block_on(run_slots_command(verb)),
         [] => runtime.block_on(serve()),
-        [verb, plan] if verb == Way::There.verb() => {
-            runtime.block_on(transact(&PlanId::parse(plan)?, Way::There))
+        [verb, plan] if verb == Direction::Apply.subcommand() => {
+            runtime.block_on(run_transaction(&PlanId::parse(plan)?, Direction::Apply))
         }
-        [verb, plan] if verb == Way::Back.verb() => {
-            runtime.block_on(transact(&PlanId::parse(plan)?, Way::Back))
+        [verb, plan] if verb == Direction::Rollback.subcommand() => {
+            runtime.block_on(run_transaction(&PlanId::parse(plan)?, Direction::Rollback))
         }
-        [network_probe::VERB, probe, ref root @ ..] if root.len() < 2 => {
-            Err(network_probe::exec(probe, root.first().unwrap_or(&ROOT)))
+        [network_probe::SUBCOMMAND, probe, ref root @ ..] if root.len() < 2 => {
+            Err(network_probe::exec_rebootctl_probe(probe, root.first().unwrap_or(&CONFIG_ROOT)))
                 .context("cannot start rebootctl")
         }
-        [verb] if verb == lockkeeper_systemd::as_user::VERB => {
+        [verb] if verb == lockkeeper_systemd::as_user::SUBCOMMAND => {
             Ok(runtime.block_on(as_user::main())?)
         }
-        [way_back::VERB, plan] => {
-            Ok(runtime.block_on(way_back::save_here(&layout(), &PlanId::parse(plan)?))?)
+        [saved_packages::SAVE_SUBCOMMAND, plan] => {
+            Ok(runtime
+                .block_on(saved_packages::save_in_process(&layout(), &PlanId::parse(plan)?))?)
         }
-        [repair::VERB] => Ok(runtime.block_on(repair::main(&layout(), lock_wait()))?),
-        [old_kernels::VERB] => Ok(runtime.block_on(old_kernels::main(&layout(), lock_wait()))?),
-        ["link-update"] => Ok(at_boot::link(&layout())?),
-        ["unlink-update"] => Ok(at_boot::unlink(&layout())?),
+        [repair::SUBCOMMAND] => Ok(runtime.block_on(repair::main(&layout(), lock_wait()))?),
+        [old_kernels::SUBCOMMAND] => {
+            Ok(runtime.block_on(old_kernels::main(&layout(), lock_wait()))?)
+        }
+        ["link-update"] => Ok(at_boot::create_update_link(&layout())?),
+        ["unlink-update"] => Ok(at_boot::remove_update_link(&layout())?),
         ["system-update"] => Ok(runtime.block_on(at_boot::main(&layout(), lock_wait()))?),
         _ => bail!(
             "usage: lockkeeper-executor [run-apply PLAN | run-undo PLAN | save-packages PLAN | run-repair | run-old-kernels | \
@@ -102,103 +105,112 @@ fn run(args: &[String]) -> anyhow::Result<()> {
 }
 
 /// Runs a `rebootctl slots` subcommand as root. Prints text, or JSON for `list`.
-async fn slots(verb: &[&str]) -> anyhow::Result<()> {
+async fn run_slots_command(verb: &[&str]) -> anyhow::Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!("managing image slots requires root");
     }
-    let loaded = config::load(ROOT.as_ref());
+    let loaded = config::load(CONFIG_ROOT.as_ref());
     let settings = loaded.map_err(|errors| anyhow::anyhow!("{errors}")).map(|found| found.settings);
     if let [word, image] = *verb
-        && let Some(verb) = Verb::parse(word)
+        && let Some(verb) = TrialCommand::parse(word)
         && is_sha256(image)
     {
         // Only starting a trial needs a valid configuration. A trial in progress must be able to
         // finish even if the configuration has become invalid.
-        let settings = if verb == Verb::Try { settings? } else { settings.unwrap_or_default() };
-        writeln!(io::stdout(), "{}", verb.carry_out(settings, image).await?)?;
+        let settings =
+            if verb == TrialCommand::Arm { settings? } else { settings.unwrap_or_default() };
+        writeln!(io::stdout(), "{}", verb.execute(settings, image).await?)?;
         return Ok(());
     }
     let settings = settings?;
-    let follows = settings.channel.is_some();
-    let slots = Slots::new(settings.slots);
-    let (verb, again) = match verb {
-        [rest @ .., "--again"] => (rest, Retry::Allow),
-        all => (all, Retry::Refuse),
+    let has_channel = settings.channel.is_some();
+    let slots = ImageSlots::new(settings.slots);
+    let (verb, retry) = match verb {
+        [rest @ .., "--again"] => (rest, FailedImagePolicy::Allow),
+        all => (all, FailedImagePolicy::Refuse),
     };
-    let name = |text: &str| Name::parse(text).with_context(|| format!("there is no slot {text}"));
-    let said = match *verb {
-        ["list"] => serde_json::to_string(&slots.look()?)?,
-        ["plan"] => slots.plan().await?,
+    let name =
+        |text: &str| SlotName::parse(text).with_context(|| format!("there is no slot {text}"));
+    let output = match *verb {
+        ["list"] => serde_json::to_string(&slots.report()?)?,
+        ["plan"] => slots.describe_adoption().await?,
         ["adopt"] => slots.adopt().await?,
         ["abandon"] => {
-            slots.unload(None).await?;
+            slots.unload_kexec(None).await?;
             slots.abandon().await?
         }
-        ["stage", file, sha256] => slots.stage(file.as_ref(), sha256, again).await?,
+        ["stage", file, sha256] => slots.stage(file.as_ref(), sha256, retry).await?,
         ["try", ref slot @ ..] if slot.len() < 2 => {
             let slot = slot.first().map(|slot| name(slot)).transpose()?;
-            let said = slots.arm(slot, again)?;
-            slots.load().await?.unwrap_or(said)
+            let output = slots.arm(slot, retry)?;
+            slots.load_for_kexec().await?.unwrap_or(output)
         }
-        ["offer", ..] if follows => {
-            bail!("cannot offer a slot: this machine follows a channel, which decides what it runs ([channel])")
+        ["offer", ..] if has_channel => {
+            bail!(
+                "cannot offer a slot: this machine follows a channel, which decides what it runs ([channel])"
+            )
         }
         ["offer"] => slots.offer(None)?,
         ["offer", slot] => slots.offer(Some(name(slot)?))?,
-        ["withdraw"] => slots.withdraw()?,
+        ["withdraw"] => slots.withdraw_offer()?,
         ["confirm"] => slots.confirm()?,
         ["leave"] => {
-            slots.unload(None).await?;
+            slots.unload_kexec(None).await?;
             slots.leave()?
         }
-        ["lacks", plan] => slots.write_lacks(&PlanId::parse(plan)?)?,
-        ["take", plan] => slots.take(&PlanId::parse(plan)?, io::stdin().lock()).await?,
+        ["lacks", plan] => slots.write_missing_chunks(&PlanId::parse(plan)?)?,
+        ["take", plan] => slots.receive_image(&PlanId::parse(plan)?, io::stdin().lock()).await?,
         _ => bail!("unknown slots subcommand"),
     };
-    writeln!(io::stdout(), "{said}")?;
+    writeln!(io::stdout(), "{output}")?;
     Ok(())
 }
 
 async fn serve() -> anyhow::Result<()> {
-    let bus = zbus::connection::Builder::system().method_timeout(ANSWER).build().await;
+    let bus = zbus::connection::Builder::system().method_timeout(DBUS_TIMEOUT).build().await;
     let bus = bus.context("cannot reach the system bus")?;
     let mut stop = signal(SignalKind::terminate())?;
-    let state = Path::new(EXECUTOR_STATE);
-    let (workloads, services) = settings();
-    let context = Context::new(state, Systemd::new(bus.clone()), Vec::new(), ROOT.as_ref());
+    let state = Path::new(EXECUTOR_STATE_DIR);
+    let (workloads, services) = load_workload_settings();
+    let context =
+        ExecutorContext::new(state, Systemd::new(bus.clone()), Vec::new(), CONFIG_ROOT.as_ref());
     let context = context.with_services(services).with_workloads(workloads);
     let stop = async move {
         stop.recv().await;
     };
-    serve::serve(&bus, context, serve::callers(), serve::IDLE, stop).await?;
+    serve::serve(&bus, context, serve::allowed_uids(), serve::IDLE_TIMEOUT, stop).await?;
     Ok(())
 }
 
 /// Returns the `[workloads]` and `[services]` settings. If the configuration is unreadable, returns
 /// cautious defaults under which nothing is ignored, stopped or restarted.
-fn settings() -> (Workloads, Services) {
-    match config::load(ROOT.as_ref()) {
+fn load_workload_settings() -> (WorkloadSettings, ServiceRestartSettings) {
+    match config::load(CONFIG_ROOT.as_ref()) {
         Ok(loaded) => (loaded.settings.workloads, loaded.settings.services),
         Err(errors) => {
-            tracing::warn!("cannot read the configuration, so no workload is ignored and no service is restarted: {errors}");
+            tracing::warn!(
+                "cannot read the configuration, so no workload is ignored and no service is restarted: {errors}"
+            );
             let Settings { workloads, services, .. } = Settings::default();
-            (workloads, Services { restart: Mode::List, ..services })
+            (workloads, ServiceRestartSettings { restart: StaleRestartMode::List, ..services })
         }
     }
 }
 
-async fn transact(plan: &PlanId, way: Way) -> anyhow::Result<()> {
-    match run::main(&layout(), plan, way, lock_wait()).await? {
-        Outcome::Complete => Ok(()),
-        Outcome::Refused { reason } => bail!("plan {} was refused: {reason}", plan.short()),
-        Outcome::Failed { reason } => bail!("plan {} failed: {reason}", plan.short()),
+async fn run_transaction(plan: &PlanId, direction: Direction) -> anyhow::Result<()> {
+    match transaction::main(&layout(), plan, direction, lock_wait()).await? {
+        TransactionOutcome::Complete => Ok(()),
+        TransactionOutcome::Refused { reason } => {
+            bail!("plan {} was refused: {reason}", plan.short())
+        }
+        TransactionOutcome::Failed { reason } => bail!("plan {} failed: {reason}", plan.short()),
     }
 }
 
 fn layout() -> Layout {
-    Layout::system(Path::new(EXECUTOR_STATE))
+    Layout::system(Path::new(EXECUTOR_STATE_DIR))
 }
 
 fn lock_wait() -> Duration {
-    Rules::packages_or_default(ROOT.as_ref()).lock_wait
+    UpdateSettings::packages_or_default(CONFIG_ROOT.as_ref()).lock_wait
 }

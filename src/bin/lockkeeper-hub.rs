@@ -6,14 +6,15 @@ use std::{panic, path::PathBuf, process::ExitCode, sync::Arc};
 use anyhow::Context as _;
 use clap::Parser;
 use lockkeeper_config::{
-    ConfigErrors, EXIT_CODE,
-    hub::{self, Hub, Store},
+    ConfigErrors, INVALID_CONFIG_EXIT_CODE,
+    hub::{self, HubSettings, HubStoreKind},
 };
 use lockkeeper_core::error::chain;
-use lockkeeper_host::{accounts::Credentials, node};
+use lockkeeper_host::{accounts::UnixCredentials, node};
 use lockkeeper_hub::{
-    Handler, Limits, Rules, Secrets, Server, Viewer, database, store,
-    watch::{courier, start},
+    FleetViewer, HubServer, ListenerSecrets, LockHandler, QueuePolicy, ServerLimits,
+    background::{delivery_client, spawn_tasks},
+    database, open_store,
 };
 use lockkeeper_logging as logging;
 use lockkeeper_named_files as named_files;
@@ -27,9 +28,9 @@ use tracing::{error, info, warn};
 /// Serves the reboot lock over FleetLock, to clients such as Zincati and lockkeeper's own agents.
 #[derive(Debug, Parser)]
 #[command(version)]
-struct Args {
+struct HubArgs {
     /// The configuration file.
-    #[arg(long, default_value = hub::FILE)]
+    #[arg(long, default_value = hub::CONFIG_PATH)]
     config: PathBuf,
     /// Check the configuration and the files it refers to, report any problems, and exit.
     #[arg(long)]
@@ -41,7 +42,7 @@ struct Args {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = HubArgs::parse();
     if let Err(error) = logging::init() {
         eprintln!("lockkeeper-hub: {}", chain(&error));
         return ExitCode::FAILURE;
@@ -50,7 +51,7 @@ async fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is::<ConfigErrors>() => {
             eprintln!("{error}");
-            ExitCode::from(EXIT_CODE)
+            ExitCode::from(INVALID_CONFIG_EXIT_CODE)
         }
         Err(error) => {
             error!("{error:#}");
@@ -59,53 +60,60 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn run(args: &Args) -> anyhow::Result<()> {
+async fn run(args: &HubArgs) -> anyhow::Result<()> {
     let hub = hub::load(&args.config)?;
-    let secrets = Secrets::load(&hub)?;
-    let viewers = Secrets::of_viewers(&hub, &secrets)?;
+    let secrets = ListenerSecrets::load(&hub)?;
+    let viewers = ListenerSecrets::load_for_viewers(&hub, &secrets)?;
     if args.notify_test {
         return notify_test(&hub).await;
     }
     if args.check_config {
-        check_files(args, &hub)?;
+        check_file_access(args, &hub)?;
         eprintln!("{} is valid", args.config.display());
         return Ok(());
     }
-    warn_of_open_doors(&hub);
-    let (publish, seen) = watch::channel(Arc::new(secrets));
+    warn_about_insecure_settings(&hub);
+    let (publish, current_secrets) = watch::channel(Arc::new(secrets));
     let (publish_viewers, viewers) = watch::channel(Arc::new(viewers));
-    let store = explained(&hub, store(&hub)).await?;
-    let handler = Handler::new(store.clone(), Rules::of(&hub)).sending(hub.outbox());
-    let server = Server::bind(hub.listen, handler, seen, Limits::default()).await;
+    let store = with_corruption_hint(&hub, open_store(&hub)).await?;
+    let handler = LockHandler::new(store.clone(), QueuePolicy::from_config(&hub))
+        .with_outbox(hub.outbox_path());
+    let server =
+        HubServer::bind(hub.listen, handler, current_secrets, ServerLimits::default()).await;
     let server = server.with_context(|| format!("cannot listen at {}", hub.listen))?;
-    start(&hub, &store);
+    spawn_tasks(&hub, &store);
     if let Some(view) = &hub.view {
         // Limit connections to the status page, so that visitors cannot use up the file descriptors
         // that the lock needs.
-        let limits = Limits { connections: 128, ..Limits::default() };
-        let page =
-            Server::bind(view.listen, Viewer::new(store, hub.outbox()), viewers, limits).await;
+        let limits = ServerLimits { max_connections: 128, ..ServerLimits::default() };
+        let page = HubServer::bind(
+            view.listen,
+            FleetViewer::new(store, hub.outbox_path()),
+            viewers,
+            limits,
+        )
+        .await;
         let page = page.with_context(|| format!("cannot listen at {}", view.listen))?;
-        info!("serving the page at {}", page.address()?);
+        info!("serving the page at {}", page.local_addr()?);
         tokio::spawn(page.run(std::future::pending()));
     }
     let (mut stop, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let reloads = tokio::spawn(reload(
+    let reloads = tokio::spawn(reload_secrets_on_sighup(
         args.config.clone(),
         hub,
         [publish, publish_viewers],
         signal(SignalKind::hangup())?,
     ));
-    info!("serving FleetLock at {}", server.address()?);
-    notify(NotifyState::Ready);
+    info!("serving FleetLock at {}", server.local_addr()?);
+    notify_systemd(NotifyState::Ready);
     server
         .run(async {
             tokio::select! {
                 _ = stop.recv() => {}
                 _ = interrupt.recv() => {}
             }
-            notify(NotifyState::Stopping);
+            notify_systemd(NotifyState::Stopping);
         })
         .await;
     reloads.abort();
@@ -113,9 +121,9 @@ async fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Checks that the hub's user can read the files that the installed configuration refers to.
-fn check_files(args: &Args, hub: &Hub) -> anyhow::Result<()> {
-    let user = Credentials::of_account(named_files::HUB.user);
-    let Some(user) = user.filter(|_| args.config == *hub::FILE) else { return Ok(()) };
+fn check_file_access(args: &HubArgs, hub: &HubSettings) -> anyhow::Result<()> {
+    let user = UnixCredentials::from_account(named_files::HUB_SERVICE.user);
+    let Some(user) = user.filter(|_| args.config == *hub::CONFIG_PATH) else { return Ok(()) };
     match named_files::hub_problems(&args.config, hub, &user) {
         Ok(problems) => anyhow::ensure!(problems.is_empty(), problems.join("\n")),
         Err(_) => {
@@ -125,10 +133,10 @@ fn check_files(args: &Args, hub: &Hub) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn notify_test(hub: &Hub) -> anyhow::Result<()> {
-    let tested = courier(hub).test(&node::name()?).await?;
-    for one in &tested {
-        eprintln!("{one}");
+async fn notify_test(hub: &HubSettings) -> anyhow::Result<()> {
+    let tested = delivery_client(hub).send_test(&node::host_name()?).await?;
+    for result in &tested {
+        eprintln!("{result}");
     }
     anyhow::ensure!(tested.iter().all(|one| one.error.is_none()), "not every message was sent");
     Ok(())
@@ -136,36 +144,36 @@ async fn notify_test(hub: &Hub) -> anyhow::Result<()> {
 
 /// Awaits the opening of the lock store. A corrupt embedded database can cause a panic there, so a
 /// temporary panic hook logs the file's path and how to recover.
-async fn explained<T>(hub: &Hub, opening: impl Future<Output = T>) -> T {
-    if hub.store == Store::Etcd {
+async fn with_corruption_hint<T>(hub: &HubSettings, opening: impl Future<Output = T>) -> T {
+    if hub.store == HubStoreKind::Etcd {
         return opening.await;
     }
-    let (path, usual) = (hub.embedded_path.clone(), Arc::new(panic::take_hook()));
-    let then = Arc::clone(&usual);
-    panic::set_hook(Box::new(move |what| {
-        error!("{}", database::damaged(&path));
-        then(what);
+    let (path, default_hook) = (hub.embedded_path.clone(), Arc::new(panic::take_hook()));
+    let next_hook = Arc::clone(&default_hook);
+    panic::set_hook(Box::new(move |info| {
+        error!("{}", database::corruption_message(&path));
+        next_hook(info);
     }));
     let opened = opening.await;
-    panic::set_hook(Box::new(move |what| usual(what)));
+    panic::set_hook(Box::new(move |info| default_hook(info)));
     opened
 }
 
 /// Reloads certificates and tokens on each SIGHUP. Other configuration changes need a restart.
-async fn reload(
+async fn reload_secrets_on_sighup(
     config: PathBuf,
-    running: Hub,
-    [publish, publish_viewers]: [watch::Sender<Arc<Secrets>>; 2],
+    running: HubSettings,
+    [publish, publish_viewers]: [watch::Sender<Arc<ListenerSecrets>>; 2],
     mut hangup: tokio::signal::unix::Signal,
 ) {
     while hangup.recv().await.is_some() {
         let read = hub::load(&config).map_err(anyhow::Error::from);
-        let secrets = |hub: Hub| {
-            let lock = Secrets::load(&hub)?;
+        let secrets = |hub: HubSettings| {
+            let lock = ListenerSecrets::load(&hub)?;
             // The status page keeps its address until a restart, so it must also keep the access
             // settings for that address.
             let view = running.view.clone();
-            Ok((Secrets::of_viewers(&Hub { view, ..hub }, &lock)?, lock))
+            Ok((ListenerSecrets::load_for_viewers(&HubSettings { view, ..hub }, &lock)?, lock))
         };
         match read.and_then(secrets) {
             Ok((viewers, secrets)) => {
@@ -173,12 +181,14 @@ async fn reload(
                 publish.send_replace(Arc::new(secrets));
                 info!("reloaded certificates and tokens");
             }
-            Err(error) => error!("reload failed, keeping the previous certificates and tokens: {error:#}"),
+            Err(error) => {
+                error!("reload failed, keeping the previous certificates and tokens: {error:#}")
+            }
         }
     }
 }
 
-fn warn_of_open_doors(hub: &Hub) {
+fn warn_about_insecure_settings(hub: &HubSettings) {
     let guarded = hub.token_file.is_some()
         || hub.tls.as_ref().is_some_and(|tls| tls.client_ca_file.is_some());
     if !guarded && !hub.listen.ip().is_loopback() {
@@ -196,8 +206,8 @@ fn warn_of_open_doors(hub: &Hub) {
 }
 
 /// Sends a state notification to systemd, if the hub runs under it.
-fn notify(what: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[what]) {
+fn notify_systemd(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
         tracing::debug!("cannot notify systemd: {error}");
     }
 }

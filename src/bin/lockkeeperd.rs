@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Parser;
-use lockkeeper_agent::{Agent, AgentError, Paths};
+use lockkeeper_agent::{Agent, AgentError, AgentPaths};
 use lockkeeper_config as config;
 use lockkeeper_core::error::chain;
 use lockkeeper_logging as logging;
@@ -15,7 +15,7 @@ use lockkeeper_logging as logging;
 /// The lockkeeper agent. systemd starts it; `rebootctl` talks to it.
 #[derive(Debug, Parser)]
 #[command(version)]
-struct Args {
+struct AgentArgs {
     /// Root of the configuration tree.
     #[arg(long, default_value = "/", hide = true)]
     config_root: PathBuf,
@@ -29,7 +29,7 @@ struct Args {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = AgentArgs::parse();
     if let Err(error) = logging::init() {
         eprintln!("lockkeeperd: {}", chain(&error));
         return ExitCode::FAILURE;
@@ -37,7 +37,7 @@ async fn main() -> ExitCode {
     if args.check_config {
         return check_config(&args.config_root);
     }
-    let paths = Paths { config_root: args.config_root, state_dir: args.state_dir };
+    let paths = AgentPaths { config_root: args.config_root, state_dir: args.state_dir };
     match Box::pin(run(paths)).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ AgentError::Config(_)) => {
@@ -59,9 +59,9 @@ fn check_config(root: &Path) -> ExitCode {
         eprintln!("{error}");
     }
     eprintln!("nothing was reloaded: the previous configuration stays in effect");
-    ExitCode::from(config::EXIT_CODE)
+    ExitCode::from(config::INVALID_CONFIG_EXIT_CODE)
 }
 
-async fn run(paths: Paths) -> Result<(), AgentError> {
+async fn run(paths: AgentPaths) -> Result<(), AgentError> {
     Box::pin(Agent::start(paths)).await?.run().await
 }

@@ -10,7 +10,7 @@ use lockkeeper_rebootctl as cli;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = cli::parse_args();
-    if args.command.is_a_service()
+    if args.command.is_long_running()
         && let Err(error) = logging::init()
     {
         eprintln!("rebootctl: {}", chain(&error));
@@ -20,7 +20,7 @@ async fn main() -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("rebootctl: {}", cli::for_people(&error.to_string()));
+            eprintln!("rebootctl: {}", cli::format_for_terminal(&error.to_string()));
             ExitCode::from(error.exit_code())
         }
     }

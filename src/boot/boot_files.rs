@@ -4,7 +4,7 @@
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 /// How many directory levels below `/boot` are scanned.
-const DEPTH: u32 = 5;
+const MAX_SCAN_DEPTH: u32 = 5;
 
 /// Returns a kernel, initrd or boot loader file below `boot` that changed at or after `since`
 /// (seconds since the epoch), if there is one.
@@ -12,7 +12,7 @@ const DEPTH: u32 = 5;
 /// # Errors
 /// If part of the directory tree cannot be read.
 pub fn changed_since(boot: &Path, since: i64) -> io::Result<Option<String>> {
-    look(boot, since, DEPTH, starts_something)
+    find_changed_file(boot, since, MAX_SCAN_DEPTH, affects_boot)
 }
 
 /// Like [`changed_since`], but considers only the boot loader's code and firmware updates.
@@ -20,27 +20,27 @@ pub fn changed_since(boot: &Path, since: i64) -> io::Result<Option<String>> {
 /// # Errors
 /// If part of the directory tree cannot be read.
 pub(crate) fn loader_changed_since(boot: &Path, since: i64) -> io::Result<Option<String>> {
-    look(boot, since, DEPTH, is_of_the_loader)
+    find_changed_file(boot, since, MAX_SCAN_DEPTH, is_loader_or_firmware)
 }
 
-fn look(
+fn find_changed_file(
     directory: &Path,
     since: i64,
     depth: u32,
-    counts: fn(&str) -> bool,
+    is_relevant: fn(&str) -> bool,
 ) -> io::Result<Option<String>> {
     if !directory.try_exists()? {
         return Ok(None);
     }
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let about = entry.metadata()?;
-        let found = if about.is_dir() && depth > 0 {
-            look(&entry.path(), since, depth - 1, counts)?
+        let metadata = entry.metadata()?;
+        let found = if metadata.is_dir() && depth > 0 {
+            find_changed_file(&entry.path(), since, depth - 1, is_relevant)?
         } else {
             let name = entry.file_name();
             // Compare ctime, because packaged files keep the mtime from their package.
-            let newer = about.ctime() >= since && counts(&name.to_string_lossy());
+            let newer = metadata.ctime() >= since && is_relevant(&name.to_string_lossy());
             newer.then(|| entry.path().display().to_string())
         };
         if found.is_some() {
@@ -52,20 +52,21 @@ fn look(
 
 /// Returns whether a file affects the next boot. Excludes files that every boot rewrites, such as
 /// GRUB's environment block and systemd-boot's random seed.
-fn starts_something(name: &str) -> bool {
-    let starts = ["vmlinu", "initrd", "initramfs", "linux"];
-    let ends = [".efi", ".EFI", ".img", ".cfg", ".conf", ".mod"];
-    starts.iter().any(|start| name.starts_with(start)) || ends.iter().any(|end| name.ends_with(end))
+fn affects_boot(name: &str) -> bool {
+    let prefixes = ["vmlinu", "initrd", "initramfs", "linux"];
+    let suffixes = [".efi", ".EFI", ".img", ".cfg", ".conf", ".mod"];
+    prefixes.iter().any(|start| name.starts_with(start))
+        || suffixes.iter().any(|end| name.ends_with(end))
 }
 
 /// Returns whether a file is boot loader code or a firmware capsule, rather than a boot menu,
 /// kernel or initrd.
-fn is_of_the_loader(name: &str) -> bool {
-    let starts = ["vmlinu", "initrd", "initramfs", "linux"];
-    let ends = [".efi", ".img", ".mod", ".cap"];
+fn is_loader_or_firmware(name: &str) -> bool {
+    let prefixes = ["vmlinu", "initrd", "initramfs", "linux"];
+    let suffixes = [".efi", ".img", ".mod", ".cap"];
     let name = name.to_ascii_lowercase();
-    ends.iter().any(|end| name.ends_with(end))
-        && !starts.iter().any(|start| name.starts_with(start))
+    suffixes.iter().any(|end| name.ends_with(end))
+        && !prefixes.iter().any(|start| name.starts_with(start))
 }
 
 #[cfg(test)]
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_kernel_or_loader_is_seen_and_what_each_boot_writes_is_not() {
+    fn changed_kernel_or_loader_is_detected_but_grubenv_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let boot = dir.path().join("boot");
         assert_eq!(changed_since(&boot, 0).unwrap(), None);
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_menu_or_kernel_is_nothing_of_the_loader() {
+    fn menus_and_kernels_are_not_loader_files() {
         for (name, expected) in [
             ("vmlinuz-6.1.0-56-amd64", false),
             ("initrd.img", false),
@@ -107,7 +108,7 @@ mod tests {
             ("BOOTX64.EFI", true),
             ("fwupd-0123.cap", true),
         ] {
-            assert_eq!(is_of_the_loader(name), expected, "{name}");
+            assert_eq!(is_loader_or_firmware(name), expected, "{name}");
         }
     }
 }

@@ -6,32 +6,32 @@ use std::{fs, io, path::Path, time::Duration};
 use lockkeeper_host::{
     boot::{self, is_container},
     layout::Layout,
-    trust::{self, Untrusted},
+    trust::{self, UntrustedFile},
 };
 use lockkeeper_systemd::{
     oneshot::OneshotError,
-    scripts::{self, Order},
+    scripts::{self, ScriptSpec},
 };
 use zbus::Connection;
 
 use super::{
     boot_files,
-    boot_loader::{self, FirmwareRequest, LOADER_TYPE, Start},
+    boot_loader::{self, FirmwareRequest, KernelBootSpec, LOADER_TYPE_SYSCTL},
 };
 
-pub const PROGRAM: &str = "/usr/sbin/kexec";
+pub const KEXEC_PROGRAM: &str = "/usr/sbin/kexec";
 /// The arguments that make `kexec` unload the loaded kernel.
-pub const UNLOADING: [&str; 2] = ["--kexec-file-syscall", "--unload"];
-const UNIT: &str = "lockkeeper-kexec.service";
+pub const UNLOAD_ARGS: [&str; 2] = ["--kexec-file-syscall", "--unload"];
+const KEXEC_UNIT: &str = "lockkeeper-kexec.service";
 /// Generous, since loading a kernel and an initrd takes only seconds.
-const LIMIT: Duration = Duration::from_secs(60);
-const SWITCH: &str = "proc/sys/kernel/kexec_load_disabled";
-const LOADED: &str = "sys/kernel/kexec_loaded";
+const KEXEC_TIMEOUT: Duration = Duration::from_secs(60);
+const LOAD_DISABLED_SYSCTL: &str = "proc/sys/kernel/kexec_load_disabled";
+const KEXEC_LOADED_PATH: &str = "sys/kernel/kexec_loaded";
 /// The boot loader type that the kernel reports after a kexec (the kernel's
 /// `Documentation/arch/x86/boot.rst`).
-const BY_KEXEC: u32 = 0xd;
+const LOADER_TYPE_KEXEC: u32 = 0xd;
 /// The configuration file of Debian's kexec-tools, which can turn every reboot into a kexec.
-const DEFAULTS: &str = "etc/default/kexec";
+const KEXEC_TOOLS_CONFIG: &str = "etc/default/kexec";
 
 /// A kernel could not be loaded or unloaded with `kexec`.
 #[derive(Debug, thiserror::Error)]
@@ -41,29 +41,28 @@ pub enum KexecError {
     Run(#[from] OneshotError),
     /// The `kexec` program is missing, or users other than root can modify it.
     #[error(transparent)]
-    Program(#[from] Untrusted),
+    Program(#[from] UntrustedFile),
     /// The `kexec` program reported a failure.
     #[error("kexec {0}")]
-    Failed(scripts::Complaint),
+    Failed(scripts::ScriptFailure),
     /// The `kexec` program succeeded, but the kernel reports that nothing is loaded.
     #[error("kexec reported success, but no kernel is loaded")]
-    Nothing,
+    NothingLoaded,
 }
 
 /// Why this machine cannot reboot by kexec.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
-pub enum Obstacle {
+pub enum HostKexecObstacle {
     #[error("an image slot is running, and its kernel is not in its /boot")]
     InSlot,
     #[error("another kernel is already loaded for kexec")]
-    Loaded,
+    AlreadyLoaded,
     #[error("a container has no kernel of its own")]
     Container,
     #[error("kexec-tools is not installed")]
     NotInstalled,
     #[error(transparent)]
-    Untrusted(Untrusted),
+    Untrusted(UntrustedFile),
     #[error("the kernel does not report which boot loader started it")]
     UnknownLoader,
     #[error("kexec is switched off (kernel.kexec_load_disabled)")]
@@ -76,72 +75,73 @@ pub enum Obstacle {
     Firmware(FirmwareRequest),
     #[error("{file} was changed since the kernel was started")]
     LoaderChanged { file: String },
-    #[error("cannot inspect /{place}: {source}")]
-    Unreadable { place: &'static str, source: io::Error },
+    #[error("cannot inspect /{dir}: {source}")]
+    Unreadable { dir: &'static str, source: io::Error },
 }
 
 /// Returns a reason why the next reboot of this machine cannot use kexec, if there is one.
 #[must_use]
-pub fn obstacle(layout: &Layout) -> Option<Obstacle> {
-    if layout.at("run/lockkeeper-slots/entered").exists() {
-        return Some(Obstacle::InSlot);
+pub fn find_obstacle(layout: &Layout) -> Option<HostKexecObstacle> {
+    if layout.system_path("run/lockkeeper-slots/entered").exists() {
+        return Some(HostKexecObstacle::InSlot);
     }
-    missing(layout)
-        .or_else(|| is_loaded(layout.root()).then_some(Obstacle::Loaded))
-        .or_else(|| boot_loader::asked_of_firmware(layout).map(Obstacle::Firmware))
-        .or_else(|| changed(layout))
+    missing_prerequisite(layout)
+        .or_else(|| is_loaded(layout.root()).then_some(HostKexecObstacle::AlreadyLoaded))
+        .or_else(|| boot_loader::pending_firmware_request(layout).map(HostKexecObstacle::Firmware))
+        .or_else(|| loader_change_obstacle(layout))
 }
 
 /// Returns a prerequisite for kexec that this machine lacks, if there is one.
 #[must_use]
-pub fn missing(layout: &Layout) -> Option<Obstacle> {
-    let read = |path: &str| fs::read_to_string(layout.at(path)).ok();
+pub fn missing_prerequisite(layout: &Layout) -> Option<HostKexecObstacle> {
+    let read = |path: &str| fs::read_to_string(layout.system_path(path)).ok();
     let number = |path: &str| read(path).and_then(|text| text.trim().parse::<u32>().ok());
     if is_container(layout) {
-        return Some(Obstacle::Container);
+        return Some(HostKexecObstacle::Container);
     }
-    if !layout.at(PROGRAM).exists() {
-        return Some(Obstacle::NotInstalled);
+    if !layout.system_path(KEXEC_PROGRAM).exists() {
+        return Some(HostKexecObstacle::NotInstalled);
     }
-    if let Err(why) = trust::trusted(layout.root(), Path::new(PROGRAM)) {
-        return Some(Obstacle::Untrusted(why));
+    if let Err(why) = trust::trusted_program(layout.root(), Path::new(KEXEC_PROGRAM)) {
+        return Some(HostKexecObstacle::Untrusted(why));
     }
-    match (number(SWITCH), number(LOADED), number(LOADER_TYPE)) {
+    match (number(LOAD_DISABLED_SYSCTL), number(KEXEC_LOADED_PATH), number(LOADER_TYPE_SYSCTL)) {
         (Some(0), Some(_), Some(_)) => {}
         (Some(0), Some(_), None) => {
-            return Some(Obstacle::UnknownLoader);
+            return Some(HostKexecObstacle::UnknownLoader);
         }
         (Some(_), Some(_), _) => {
-            return Some(Obstacle::Disabled);
+            return Some(HostKexecObstacle::Disabled);
         }
-        _ => return Some(Obstacle::Unsupported),
+        _ => return Some(HostKexecObstacle::Unsupported),
     }
     let is_xen = read("sys/hypervisor/type").is_some_and(|kind| kind.trim() == "xen");
-    is_xen.then_some(Obstacle::Xen)
+    is_xen.then_some(HostKexecObstacle::Xen)
 }
 
 /// Reports a boot loader or firmware file that changed since the kernel started; only a full reboot
 /// would put it into effect.
-fn changed(layout: &Layout) -> Option<Obstacle> {
-    let look = |place| boot_files::loader_changed_since(&layout.at(place), boot::kernel_started()?);
-    ["boot", "efi"].into_iter().find_map(|place| match look(place) {
+fn loader_change_obstacle(layout: &Layout) -> Option<HostKexecObstacle> {
+    let scan =
+        |dir| boot_files::loader_changed_since(&layout.system_path(dir), boot::kernel_boot_time()?);
+    ["boot", "efi"].into_iter().find_map(|dir| match scan(dir) {
         Ok(None) => None,
-        Ok(Some(file)) => Some(Obstacle::LoaderChanged { file }),
-        Err(source) => Some(Obstacle::Unreadable { place, source }),
+        Ok(Some(file)) => Some(HostKexecObstacle::LoaderChanged { file }),
+        Err(source) => Some(HostKexecObstacle::Unreadable { dir, source }),
     })
 }
 
 /// Returns whether the running kernel was started by kexec.
 #[must_use]
-pub fn has_started_this(layout: &Layout) -> bool {
-    let text = fs::read_to_string(layout.at(LOADER_TYPE)).unwrap_or_default();
-    text.trim().parse::<u32>().is_ok_and(|kind| kind >> 4 == BY_KEXEC)
+pub fn was_booted_by_kexec(layout: &Layout) -> bool {
+    let text = fs::read_to_string(layout.system_path(LOADER_TYPE_SYSCTL)).unwrap_or_default();
+    text.trim().parse::<u32>().is_ok_and(|kind| kind >> 4 == LOADER_TYPE_KEXEC)
 }
 
 /// Returns whether kexec-tools is configured to turn every reboot into a kexec (`LOAD_KEXEC=true`).
 #[must_use]
-pub fn takes_all_reboots(layout: &Layout) -> bool {
-    let text = fs::read_to_string(layout.at(DEFAULTS)).unwrap_or_default();
+pub fn replaces_all_reboots(layout: &Layout) -> bool {
+    let text = fs::read_to_string(layout.system_path(KEXEC_TOOLS_CONFIG)).unwrap_or_default();
     text.lines().rfind(|line| line.trim().starts_with("LOAD_KEXEC=")).is_some_and(|line| {
         line.split_once('=').is_some_and(|(_, value)| value.trim().trim_matches('"') == "true")
     })
@@ -150,48 +150,56 @@ pub fn takes_all_reboots(layout: &Layout) -> bool {
 /// Loads the kernel and initrd for the next kexec. The running kernel reads and checks the files
 /// itself, so it rejects a missing or invalid signature where it requires one (Secure Boot,
 /// lockdown).
-pub async fn load(bus: &Connection, layout: &Layout, next: &Start) -> Result<(), KexecError> {
-    let arguments = loading(next);
-    run(bus, layout, &arguments.each_ref().map(String::as_str)).await?;
-    if is_loaded(layout.root()) { Ok(()) } else { Err(KexecError::Nothing) }
+pub async fn load(
+    bus: &Connection,
+    layout: &Layout,
+    next: &KernelBootSpec,
+) -> Result<(), KexecError> {
+    let arguments = load_args(next);
+    run_kexec(bus, layout, &arguments.each_ref().map(String::as_str)).await?;
+    if is_loaded(layout.root()) { Ok(()) } else { Err(KexecError::NothingLoaded) }
 }
 
 /// Returns the arguments that make `kexec` load `next`.
 #[must_use]
-pub fn loading(next: &Start) -> [String; 5] {
+pub fn load_args(next: &KernelBootSpec) -> [String; 5] {
     [
         "--kexec-file-syscall".to_owned(),
         "--load".to_owned(),
         next.kernel.display().to_string(),
         format!("--initrd={}", next.initrd.display()),
-        format!("--command-line={}", next.options),
+        format!("--command-line={}", next.command_line),
     ]
 }
 
 /// Unloads the loaded kernel, which an unrelated reboot might otherwise start.
 pub async fn unload(bus: &Connection, layout: &Layout) -> Result<(), KexecError> {
-    run(bus, layout, &UNLOADING).await
+    run_kexec(bus, layout, &UNLOAD_ARGS).await
 }
 
 /// Returns whether the system at `root` has a kernel loaded for kexec.
 #[must_use]
 pub fn is_loaded(root: &Path) -> bool {
-    fs::read_to_string(root.join(LOADED)).is_ok_and(|text| text.trim() == "1")
+    fs::read_to_string(root.join(KEXEC_LOADED_PATH)).is_ok_and(|text| text.trim() == "1")
 }
 
 /// Runs `kexec` in a transient unit, because the executor lacks the privilege to load a kernel.
-async fn run(bus: &Connection, layout: &Layout, arguments: &[&str]) -> Result<(), KexecError> {
-    let program = trust::trusted(layout.root(), Path::new(PROGRAM));
-    let order = Order {
-        unit: UNIT,
+async fn run_kexec(
+    bus: &Connection,
+    layout: &Layout,
+    arguments: &[&str],
+) -> Result<(), KexecError> {
+    let program = trust::trusted_program(layout.root(), Path::new(KEXEC_PROGRAM));
+    let request = ScriptSpec {
+        unit: KEXEC_UNIT,
         description: "lockkeeper: kexec",
         program: &program?,
         arguments,
         environment: &[],
         input: &[],
-        limit: LIMIT,
+        limit: KEXEC_TIMEOUT,
     };
-    match scripts::run(bus, &order).await?.complaint() {
+    match scripts::run(bus, &request).await?.failure() {
         None => Ok(()),
         Some(complaint) => Err(KexecError::Failed(complaint)),
     }
@@ -210,68 +218,76 @@ mod tests {
     }
 
     fn write(layout: &Layout, path: &str, text: &str) {
-        let path = layout.at(path);
+        let path = layout.system_path(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text).unwrap();
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
     #[test]
-    fn each_obstacle_has_words() {
+    fn each_obstacle_is_detected_and_described() {
         let (_dir, layout) = system();
-        let words = |part: &str| {
-            let said = obstacle(&layout).map(|why| why.to_string());
-            assert!(said.as_ref().is_some_and(|said| said.contains(part)), "{part}: {said:?}");
+        let assert_obstacle = |part: &str| {
+            let message = find_obstacle(&layout).map(|why| why.to_string());
+            assert!(
+                message.as_ref().is_some_and(|message| message.contains(part)),
+                "{part}: {message:?}"
+            );
         };
-        words("not installed");
-        write(&layout, PROGRAM, "");
-        words("does not support kexec");
-        for (path, text) in [(SWITCH, "1\n"), (LOADED, "1\n"), (LOADER_TYPE, "114\n")] {
+        assert_obstacle("not installed");
+        write(&layout, KEXEC_PROGRAM, "");
+        assert_obstacle("does not support kexec");
+        for (path, text) in [
+            (LOAD_DISABLED_SYSCTL, "1\n"),
+            (KEXEC_LOADED_PATH, "1\n"),
+            (LOADER_TYPE_SYSCTL, "114\n"),
+        ] {
             write(&layout, path, text);
         }
-        words("kexec_load_disabled");
-        write(&layout, SWITCH, "0\n");
-        words("already loaded");
-        write(&layout, LOADED, "0\n");
-        assert!(obstacle(&layout).is_none());
+        assert_obstacle("kexec_load_disabled");
+        write(&layout, LOAD_DISABLED_SYSCTL, "0\n");
+        assert_obstacle("already loaded");
+        write(&layout, KEXEC_LOADED_PATH, "0\n");
+        assert!(find_obstacle(&layout).is_none());
         write(&layout, "run/lockkeeper-slots/entered", "a\n");
-        words("an image slot is running");
-        fs::remove_file(layout.at("run/lockkeeper-slots/entered")).unwrap();
+        assert_obstacle("an image slot is running");
+        fs::remove_file(layout.system_path("run/lockkeeper-slots/entered")).unwrap();
         write(&layout, "boot/grub/i386-pc/core.img", "");
-        words("core.img was changed");
-        fs::remove_file(layout.at("boot/grub/i386-pc/core.img")).unwrap();
+        assert_obstacle("core.img was changed");
+        fs::remove_file(layout.system_path("boot/grub/i386-pc/core.img")).unwrap();
         write(&layout, "sys/hypervisor/type", "xen\n");
-        words("Xen");
-        fs::remove_file(layout.at(LOADER_TYPE)).unwrap();
-        words("which boot loader started it");
-        fs::set_permissions(layout.at(PROGRAM), fs::Permissions::from_mode(0o777)).unwrap();
-        words("can be written by others");
+        assert_obstacle("Xen");
+        fs::remove_file(layout.system_path(LOADER_TYPE_SYSCTL)).unwrap();
+        assert_obstacle("which boot loader started it");
+        fs::set_permissions(layout.system_path(KEXEC_PROGRAM), fs::Permissions::from_mode(0o777))
+            .unwrap();
+        assert_obstacle("can be written by others");
         write(&layout, "run/systemd/container", "systemd-nspawn\n");
-        words("container");
+        assert_obstacle("container");
     }
 
     #[test]
-    fn a_kernel_tells_whether_kexec_has_started_it() {
+    fn boot_by_kexec_is_detected_from_the_loader_type() {
         let (_dir, layout) = system();
-        assert!(!has_started_this(&layout));
+        assert!(!was_booted_by_kexec(&layout));
         for (kind, expected) in [("114\n", false), ("208\n", true), ("33\n", false), ("", false)] {
-            write(&layout, LOADER_TYPE, kind);
-            assert_eq!(has_started_this(&layout), expected, "{kind}");
+            write(&layout, LOADER_TYPE_SYSCTL, kind);
+            assert_eq!(was_booted_by_kexec(&layout), expected, "{kind}");
         }
     }
 
     #[test]
-    fn kexec_tools_own_setting_is_seen() {
+    fn load_kexec_setting_is_parsed() {
         let (_dir, layout) = system();
-        assert!(!takes_all_reboots(&layout));
+        assert!(!replaces_all_reboots(&layout));
         for (text, expected) in [
             ("# LOAD_KEXEC=true\nLOAD_KEXEC=true\nUSE_GRUB_CONFIG=false\n", true),
             ("LOAD_KEXEC=\"true\"\n", true),
             ("LOAD_KEXEC=true\nLOAD_KEXEC=false\n", false),
             ("#LOAD_KEXEC=true\n", false),
         ] {
-            write(&layout, DEFAULTS, text);
-            assert_eq!(takes_all_reboots(&layout), expected, "{text}");
+            write(&layout, KEXEC_TOOLS_CONFIG, text);
+            assert_eq!(replaces_all_reboots(&layout), expected, "{text}");
         }
     }
 }

@@ -6,11 +6,11 @@
 //! [`client::ChannelClient`] stores the last verified metadata durably, so that older metadata is
 //! rejected.
 
+pub mod check;
 pub mod client;
+pub mod directory;
 mod error;
-pub mod folder;
-pub mod look;
 pub mod recorder;
 mod store;
 
-pub use error::{ChannelError, FetchError, Reason};
+pub use error::{ChannelError, ChannelErrorKind, FetchError};

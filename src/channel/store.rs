@@ -12,47 +12,48 @@ use lockkeeper_host::state_file;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 
-use super::error::{ChannelError, Reason};
+use super::error::{ChannelError, ChannelErrorKind};
 
-const ROOT: &str = "root.json";
-const TIMESTAMP: &str = "timestamp.json";
+const ROOT_FILE: &str = "root.json";
+const TIMESTAMP_FILE: &str = "timestamp.json";
 
 /// The directories that hold a channel's last verified TUF metadata.
 #[derive(Debug)]
-pub(super) struct Store {
+pub(super) struct MetadataStore {
     current: PathBuf,
     /// The working copy that `tough` uses while the channel is open.
     work: PathBuf,
     next: PathBuf,
 }
 
-impl Store {
+impl MetadataStore {
     /// Returns the metadata store in `dir`. The directory is created on first use.
-    pub(super) fn at(folder: &Path) -> Self {
-        let [current, work, next] = ["current", "work", "next"].map(|name| folder.join(name));
+    pub(super) fn new(dir: &Path) -> Self {
+        let [current, work, next] = ["current", "work", "next"].map(|name| dir.join(name));
         Self { current, work, next }
     }
 
     /// Creates the working copy of the stored metadata and returns its path. Unreadable metadata is
     /// an error, and is never treated as missing.
-    pub(super) fn begin(&self) -> Result<PathBuf, ChannelError> {
-        let copied = self.copy(&self.work).map_err(|error| unusable(&self.current, &error));
+    pub(super) fn create_working_copy(&self) -> Result<PathBuf, ChannelError> {
+        let copied =
+            self.copy_current_to(&self.work).map_err(|error| storage_error(&self.current, &error));
         copied.map(|()| self.work.clone())
     }
 
-    fn copy(&self, to: &Path) -> io::Result<()> {
-        empty(to)?;
-        if self.current.exists() { copy(&self.current, to) } else { Ok(()) }
+    fn copy_current_to(&self, to: &Path) -> io::Result<()> {
+        recreate_empty_dir(to)?;
+        if self.current.exists() { copy_metadata(&self.current, to) } else { Ok(()) }
     }
 
     /// Replaces the stored metadata with the working copy, atomically and durably.
     pub(super) fn commit(&self) -> Result<(), ChannelError> {
-        self.exchange().map_err(|error| unusable(&self.next, &error))
+        self.swap_in_working_copy().map_err(|error| storage_error(&self.next, &error))
     }
 
-    fn exchange(&self) -> io::Result<()> {
-        empty(&self.next)?;
-        copy(&self.work, &self.next)?;
+    fn swap_in_working_copy(&self) -> io::Result<()> {
+        recreate_empty_dir(&self.next)?;
+        copy_metadata(&self.work, &self.next)?;
         for entry in fs::read_dir(&self.next)? {
             fs::File::open(entry?.path())?.sync_all()?;
         }
@@ -67,42 +68,42 @@ impl Store {
 
     /// Returns the newest verified TUF root, if one is stored.
     pub(super) fn root(&self) -> Result<Option<Vec<u8>>, ChannelError> {
-        let path = self.current.join(ROOT);
+        let path = self.current.join(ROOT_FILE);
         match fs::read(&path) {
             Ok(text) => Ok(Some(text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(unusable(&path, &error)),
+            Err(error) => Err(storage_error(&path, &error)),
         }
     }
 
     /// Rejects timestamp metadata that differs from the stored one but has the same version number.
-    pub(super) fn same_number_same_document(&self) -> Result<(), ChannelError> {
-        let signed = |folder: &Path| -> Option<Value> {
-            let text = fs::read(folder.join(TIMESTAMP)).ok()?;
+    pub(super) fn reject_equivocation(&self) -> Result<(), ChannelError> {
+        let signed = |dir: &Path| -> Option<Value> {
+            let text = fs::read(dir.join(TIMESTAMP_FILE)).ok()?;
             serde_json::from_slice::<Value>(&text).ok()?.get("signed").cloned()
         };
         let (Some(old), Some(new)) = (signed(&self.current), signed(&self.work)) else {
             return Ok(());
         };
         if old.get("version") == new.get("version") && old != new {
-            let said = format!("timestamp {}", new["version"]);
-            return Err(ChannelError::new("timestamp", Reason::Equivocation, said));
+            let detail = format!("timestamp {}", new["version"]);
+            return Err(ChannelError::new("timestamp", ChannelErrorKind::Equivocation, detail));
         }
         Ok(())
     }
 }
 
 /// Creates `dir` as an empty directory, deleting any previous contents.
-fn empty(folder: &Path) -> io::Result<()> {
-    if folder.exists() {
-        fs::remove_dir_all(folder)?;
+fn recreate_empty_dir(dir: &Path) -> io::Result<()> {
+    if dir.exists() {
+        fs::remove_dir_all(dir)?;
     }
-    fs::create_dir_all(folder)
+    fs::create_dir_all(dir)
 }
 
 /// Copies the metadata files of a directory. Fails on a file that is not valid JSON, such as a
 /// partly written one.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let text = fs::read(entry.path())?;
@@ -114,7 +115,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn unusable(path: &Path, error: &io::Error) -> ChannelError {
-    let said = format!("{}: {error}", path.display());
-    ChannelError::new("stored metadata", Reason::Store, said)
+fn storage_error(path: &Path, error: &io::Error) -> ChannelError {
+    let detail = format!("{}: {error}", path.display());
+    ChannelError::new("stored metadata", ChannelErrorKind::LocalStorage, detail)
 }

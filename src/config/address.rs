@@ -5,63 +5,75 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use url::Url;
 
 use super::{
-    error::Kind,
-    reader::{Node, Reader},
-    value::{Complaint, parsed, texts},
+    error::ConfigErrorKind,
+    reader::{Reader, TomlNode},
+    value::{ValueProblem, read_parsed, string_list_reader},
 };
 
 /// Reads `etcd.endpoints`: at least one URL, either all `http` or all `https`.
-pub(super) fn endpoints(
+pub(super) fn read_endpoints(
     reader: &mut Reader<'_>,
     key: &str,
-    node: &Node<'_>,
+    node: &TomlNode<'_>,
 ) -> Option<Vec<String>> {
-    let endpoints = texts(endpoint)(reader, key, node)?;
-    let bare = |url: &String| url.trim_end_matches('/').to_owned();
-    let endpoints: Vec<String> = endpoints.iter().map(bare).collect();
+    let endpoints = string_list_reader(check_endpoint)(reader, key, node)?;
+    let trim_slash = |url: &String| url.trim_end_matches('/').to_owned();
+    let endpoints: Vec<String> = endpoints.iter().map(trim_slash).collect();
     if endpoints.is_empty() {
         let help = "list at least one, such as \"http://192.0.2.10:2379\"".to_owned();
-        reader.complain(Kind::BadValue, key, node, "has no endpoint", help);
+        reader.report_error(ConfigErrorKind::BadValue, key, node, "has no endpoint", help);
         return None;
     }
     if uses_tls(&endpoints) && !endpoints.iter().all(|url| url.starts_with("https://")) {
-        let help =
-            "use https:// for all endpoints, so that no traffic is unencrypted";
-        reader.complain(Kind::BadValue, key, node, "mixes http and https", help.to_owned());
+        let help = "use https:// for all endpoints, so that no traffic is unencrypted";
+        reader.report_error(
+            ConfigErrorKind::BadValue,
+            key,
+            node,
+            "mixes http and https",
+            help.to_owned(),
+        );
         return None;
     }
     Some(endpoints)
 }
 
 /// Reads a server's base URL. An empty string means unset.
-pub(super) fn base_url(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
-    parsed(reader, key, node, |text| base("https://monitoring.example.com", text))
+pub(super) fn read_base_url(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<String> {
+    read_parsed(reader, key, node, |text| parse_base_url("https://monitoring.example.com", text))
 }
 
-fn base(example: &str, text: &str) -> Result<String, Complaint> {
-    let form = format!("write the base URL, such as {example:?}");
+fn parse_base_url(example: &str, text: &str) -> Result<String, ValueProblem> {
+    let help = format!("write the base URL, such as {example:?}");
     let scheme = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
-    let odd = |letter: char| letter.is_whitespace() || letter.is_control();
+    let is_invalid = |letter: char| letter.is_whitespace() || letter.is_control();
     if text.is_empty() {
         return Ok(String::new());
     }
     let Some(rest) = scheme.filter(|rest| !rest.is_empty() && !rest.starts_with('/')) else {
-        return Err((format!("{text:?} is not an HTTP or HTTPS URL"), Some(form)));
+        return Err((format!("{text:?} is not an HTTP or HTTPS URL"), Some(help)));
     };
-    if rest.contains(odd) || rest.contains(['?', '#', '@']) {
-        return Err((format!("{text:?} must not contain credentials, a query, a fragment or whitespace"), Some(form)));
+    if rest.contains(is_invalid) || rest.contains(['?', '#', '@']) {
+        return Err((
+            format!("{text:?} must not contain credentials, a query, a fragment or whitespace"),
+            Some(help),
+        ));
     }
     Ok(text.to_owned())
 }
 
 /// Validates one entry of `channel.urls`.
-pub(super) fn channel_url(text: &str) -> Result<(), Complaint> {
+pub(super) fn check_channel_url(text: &str) -> Result<(), ValueProblem> {
     let example = "https://www.example.com/channel";
     if text.is_empty() {
         let help = format!("write {example:?}, or [] for none");
         return Err(("contains an empty URL".to_owned(), Some(help)));
     }
-    let base = base(example, text)?;
+    let base = parse_base_url(example, text)?;
     Url::parse(&base).map(drop).map_err(|error| {
         (format!("{text:?} is not a URL: {error}"), Some(format!("write {example:?}")))
     })
@@ -69,12 +81,12 @@ pub(super) fn channel_url(text: &str) -> Result<(), Complaint> {
 
 /// Returns a reader for a full URL (`channel.graph_url`, `channel.omaha_url`). An empty string
 /// means unset.
-pub(super) fn whole(
+pub(super) fn full_url_reader(
     example: &'static str,
-) -> impl Fn(&mut Reader<'_>, &str, &Node<'_>) -> Option<String> {
+) -> impl Fn(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<String> {
     move |reader, key, node| {
-        parsed(reader, key, node, |text| {
-            let base = base(example, text)?;
+        read_parsed(reader, key, node, |text| {
+            let base = parse_base_url(example, text)?;
             if base.is_empty() || Url::parse(&base).is_ok() {
                 return Ok(base);
             }
@@ -84,11 +96,17 @@ pub(super) fn whole(
 }
 
 /// Reads `fleet_lock.url`. An empty string means unset.
-pub(super) fn lock_url(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
-    parsed(reader, key, node, |text| {
-        let rest = &base("https://lock.example.com", text)?;
+pub(super) fn read_fleet_lock_url(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<String> {
+    read_parsed(reader, key, node, |text| {
+        let rest = &parse_base_url("https://lock.example.com", text)?;
         if rest.trim_end_matches('/').ends_with("/v1") || rest.contains("/v1/") {
-            let help = "remove /v1 and everything after it; lockkeeper appends the protocol's paths".to_owned();
+            let help =
+                "remove /v1 and everything after it; lockkeeper appends the protocol's paths"
+                    .to_owned();
             return Err((format!("{text:?} is not the base URL"), Some(help)));
         }
         Ok(text.to_owned())
@@ -100,32 +118,32 @@ pub(super) fn uses_tls(endpoints: &[String]) -> bool {
     endpoints.iter().any(|url| url.starts_with("https://"))
 }
 
-fn endpoint(text: &str) -> Result<(), Complaint> {
-    let form = || {
-        let form =
+fn check_endpoint(text: &str) -> Result<(), ValueProblem> {
+    let help = || {
+        let help =
             "write https://HOST:PORT or http://HOST:PORT, such as \"http://192.0.2.10:2379\"";
-        Some(form.to_owned())
+        Some(help.to_owned())
     };
     let Some(rest) = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")) else {
-        return Err((format!("{text:?} does not begin with http:// or https://"), form()));
+        return Err((format!("{text:?} does not begin with http:// or https://"), help()));
     };
     let rest = rest.trim_end_matches('/');
     let Some((host, port)) = rest.rsplit_once(':').filter(|(_, port)| !port.contains(']')) else {
-        return Err((format!("{text:?} has no port"), form()));
+        return Err((format!("{text:?} has no port"), help()));
     };
     if !port.bytes().all(|byte| byte.is_ascii_digit())
         || !port.parse().is_ok_and(|port: u16| port > 0)
     {
-        return Err((format!("{text:?} does not end in a port from 1 to 65535"), form()));
+        return Err((format!("{text:?} does not end in a port from 1 to 65535"), help()));
     }
     if !is_host(host) {
-        return Err((format!("{text:?} has an invalid host name or address"), form()));
+        return Err((format!("{text:?} has an invalid host name or address"), help()));
     }
     Ok(())
 }
 
 /// Returns whether `text` has the form `HOST:PORT`.
-pub(super) fn is_address(text: &str) -> bool {
+pub(super) fn is_host_and_port(text: &str) -> bool {
     let parts = text.rsplit_once(':').filter(|(_, port)| !port.contains(']'));
     parts.is_some_and(|(host, port)| {
         let digits = port.bytes().all(|byte| byte.is_ascii_digit());
@@ -140,19 +158,26 @@ fn is_host(host: &str) -> bool {
     if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         return host.parse::<Ipv4Addr>().is_ok();
     }
-    let good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     host.split('.').all(|label| {
-        !label.is_empty() && label.len() <= 63 && label.bytes().all(good) && !label.starts_with('-')
+        !label.is_empty()
+            && label.len() <= 63
+            && label.bytes().all(is_label_byte)
+            && !label.starts_with('-')
     })
 }
 
 /// Reads `balancer.address`: an IP address or a host name, without a port. An empty string means
 /// unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn host(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<String>> {
-    parsed(reader, key, node, |text| {
-        let plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
-        if text.parse::<IpAddr>().is_ok() || text.chars().all(plain) {
+pub(super) fn read_host(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Option<String>> {
+    read_parsed(reader, key, node, |text| {
+        let is_host_char = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
+        if text.parse::<IpAddr>().is_ok() || text.chars().all(is_host_char) {
             return Ok((!text.is_empty()).then(|| text.to_owned()));
         }
         let help = "write an IP address or a host name, without a port".to_owned();

@@ -1,15 +1,15 @@
 //! Enums for settings whose value is one of a fixed set of keywords, such as `strategy`.
 
-use lockkeeper_core::reboot::{reboot_kind::Fast, stale::Mode};
+use lockkeeper_core::reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode};
 
 /// A setting whose value is one of a fixed set of keywords.
-pub(super) trait Choice: Copy + 'static {
+pub(super) trait KeywordSetting: Copy + 'static {
     /// The name of the setting in the error for an unknown keyword, as in `unknown strategy "x"`.
-    const WHAT: &'static str;
-    const EVERY: &'static [Self];
+    const DESCRIPTION: &'static str;
+    const VARIANTS: &'static [Self];
 
     /// Returns the keyword that selects this variant in configuration files.
-    fn word(self) -> &'static str;
+    fn keyword(self) -> &'static str;
 }
 
 /// Defines keyword enums. Each entry gives the type name, its description for error messages, and
@@ -76,7 +76,7 @@ choices! {
     }
 
     /// How logged-in users affect an update cycle.
-    Users, "logged-in users policy": {
+    LoggedInUsersPolicy, "logged-in users policy": {
         /// Warn logged-in users, and give them time before the machine is disrupted. The default.
         Warn = "warn",
         /// Do not start a cycle while any user is logged in.
@@ -86,7 +86,7 @@ choices! {
     }
 
     /// Whether systemd's `boot-complete.target` is part of the health check.
-    BootComplete, "boot-complete policy": {
+    BootCompletePolicy, "boot-complete policy": {
         /// Do not check `boot-complete.target`. The default.
         Ignore = "ignore",
         /// The node is healthy only once `boot-complete.target` is reached.
@@ -94,7 +94,7 @@ choices! {
     }
 
     /// Whether an update may install packages that are not installed yet.
-    NewDependencies, "new-dependency policy": {
+    NewDependencyPolicy, "new-dependency policy": {
         /// Install new dependencies. The default.
         Allow = "allow",
         /// Keep back updates that need new dependencies.
@@ -102,7 +102,7 @@ choices! {
     }
 
     /// Whether to download over a metered connection.
-    Metered, "metered-connection policy": {
+    MeteredPolicy, "metered-connection policy": {
         /// Download even if the connection is metered. The default.
         Go = "go",
         /// Postpone downloads until the connection is not metered.
@@ -110,7 +110,7 @@ choices! {
     }
 
     /// Whether running on battery blocks an update cycle.
-    Battery, "battery policy": {
+    BatteryPolicy, "battery policy": {
         /// Start cycles regardless of the power source. The default.
         Ignore = "ignore",
         /// Do not start a cycle while the machine runs on battery.
@@ -118,7 +118,7 @@ choices! {
     }
 
     /// Whether an update may remove installed packages.
-    Removals, "removal policy": {
+    RemovalPolicy, "removal policy": {
         /// Keep back updates that would remove a package. The default.
         Refuse = "refuse",
         /// Allow removals, except of packages that are essential to the machine.
@@ -126,7 +126,7 @@ choices! {
     }
 
     /// How to treat phased updates, which an archive rolls out to a fraction of machines at a time.
-    Phased, "phased-update policy": {
+    PhasedUpdatePolicy, "phased-update policy": {
         /// Install a phased update only once apt includes this machine in the rollout. The default.
         Respect = "respect",
         /// Install phased updates immediately.
@@ -150,7 +150,7 @@ choices! {
     }
 
     /// Whether to accept an update plan that could not be rolled back.
-    WithoutWayBack, "no-rollback policy": {
+    NoRollbackPolicy, "no-rollback policy": {
         /// Stage and install the plan even without a rollback. The default.
         Allow = "allow",
         /// Fail staging, with an error that lists the packages that could not be rolled back.
@@ -158,7 +158,7 @@ choices! {
     }
 
     /// Whether to remove kernels that are no longer needed.
-    OldKernels, "old-kernel policy": {
+    OldKernelPolicy, "old-kernel policy": {
         /// Remove unneeded kernels once an update is confirmed. The default.
         Remove = "remove",
         /// Leave old kernels installed.
@@ -166,7 +166,7 @@ choices! {
     }
 
     /// The kind of root file system snapshot, if any, that is used to roll back an update.
-    Snapshot, "snapshot type": {
+    SnapshotBackend, "snapshot type": {
         /// Take no snapshot, and roll back by reinstalling the previous packages. The default.
         Off = "off",
         /// Snapshot the root btrfs subvolume before each update.
@@ -190,7 +190,7 @@ choices! {
     }
 
     /// How often the digest (a periodic summary notification) is sent.
-    Digest, "digest interval": {
+    DigestInterval, "digest interval": {
         /// Send the digest every day. The default.
         Daily = "daily",
         /// Send the digest on Mondays.
@@ -199,7 +199,7 @@ choices! {
     }
 
     /// How to treat a container that had been stopped, but that its engine has started again.
-    Resurrected, "resurrected-container policy": {
+    ResurrectedPolicy, "resurrected-container policy": {
         /// Log the container in the journal and leave it running. The default.
         Report = "report",
         /// Stop the container again.
@@ -207,20 +207,20 @@ choices! {
     }
 }
 
-impl Choice for Fast {
-    const WHAT: &'static str = "fast reboot mode";
-    const EVERY: &'static [Self] = &Self::ALL;
+impl KeywordSetting for FastRebootMode {
+    const DESCRIPTION: &'static str = "fast reboot mode";
+    const VARIANTS: &'static [Self] = &Self::ALL;
 
-    fn word(self) -> &'static str {
+    fn keyword(self) -> &'static str {
         self.name()
     }
 }
 
-impl Choice for Mode {
-    const WHAT: &'static str = "restart mode";
-    const EVERY: &'static [Self] = &Self::ALL;
+impl KeywordSetting for StaleRestartMode {
+    const DESCRIPTION: &'static str = "restart mode";
+    const VARIANTS: &'static [Self] = &Self::ALL;
 
-    fn word(self) -> &'static str {
+    fn keyword(self) -> &'static str {
         self.name()
     }
 }

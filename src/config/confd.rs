@@ -11,37 +11,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::template::keys::absolute;
+use lockkeeper_core::template::keys::absolute_key;
 
 /// An error in loading template resources.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfdError {
     /// A file or directory in the confdir cannot be read.
     #[error("cannot read {path}")]
-    Read {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// A resource file is not valid TOML, or has missing or unknown keys.
     #[error("{path}: {source}")]
-    Syntax {
-        path: PathBuf,
-        source: toml::de::Error,
-    },
+    Syntax { path: PathBuf, source: toml::de::Error },
     /// A resource file has an invalid value.
-    #[error("{path}: {what}")]
-    Value {
-        path: PathBuf,
-        what: String,
-    },
+    #[error("{path}: {problem}")]
+    Value { path: PathBuf, problem: String },
     /// The `conf.d` directory contains no resource files.
-    #[error("no template resources in {0}: add at least one *.toml file (see docs/load-balancers.md)")]
+    #[error(
+        "no template resources in {0}: add at least one *.toml file (see docs/load-balancers.md)"
+    )]
     Empty(PathBuf),
 }
 
 /// A file that is generated from a template and kept up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Resource {
+pub struct TemplateResource {
     /// The TOML file that defines this resource.
     pub file: PathBuf,
     /// The path of the template file.
@@ -66,13 +59,13 @@ pub struct Resource {
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Document {
-    template: Table,
+struct ResourceFile {
+    template: TemplateSection,
 }
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Table {
+struct TemplateSection {
     src: PathBuf,
     dest: PathBuf,
     keys: Vec<String>,
@@ -93,48 +86,54 @@ struct Table {
 pub fn load(
     confdir: &Path,
     prefix: Option<&str>,
-) -> Result<(Vec<Resource>, Vec<ConfdError>), ConfdError> {
-    let folder = confdir.join("conf.d");
-    let read = |source| ConfdError::Read { path: folder.clone(), source };
+) -> Result<(Vec<TemplateResource>, Vec<ConfdError>), ConfdError> {
+    let dir = confdir.join("conf.d");
+    let read_error = |source| ConfdError::Read { path: dir.clone(), source };
     let mut files = Vec::new();
-    for entry in fs::read_dir(&folder).map_err(read)? {
-        let path = entry.map_err(read)?.path();
-        if path.extension().is_some_and(|ending| ending == "toml") {
+    for entry in fs::read_dir(&dir).map_err(read_error)? {
+        let path = entry.map_err(read_error)?.path();
+        if path.extension().is_some_and(|extension| extension == "toml") {
             files.push(path);
         }
     }
     files.sort();
-    let (mut good, mut bad) = (Vec::new(), Vec::new());
+    let (mut resources, mut errors) = (Vec::new(), Vec::new());
     for file in files {
-        match resource(confdir, prefix, &file) {
-            Ok(resource) => good.push(resource),
-            Err(error) => bad.push(error),
+        match load_resource(confdir, prefix, &file) {
+            Ok(resource) => resources.push(resource),
+            Err(error) => errors.push(error),
         }
     }
-    if good.is_empty() && bad.is_empty() {
-        return Err(ConfdError::Empty(folder));
+    if resources.is_empty() && errors.is_empty() {
+        return Err(ConfdError::Empty(dir));
     }
-    Ok((good, bad))
+    Ok((resources, errors))
 }
 
-fn resource(confdir: &Path, given: Option<&str>, file: &Path) -> Result<Resource, ConfdError> {
+fn load_resource(
+    confdir: &Path,
+    prefix_override: Option<&str>,
+    file: &Path,
+) -> Result<TemplateResource, ConfdError> {
     let path = || file.to_owned();
     let text =
         fs::read_to_string(file).map_err(|source| ConfdError::Read { path: path(), source })?;
-    let document: Document =
+    let document: ResourceFile =
         toml::from_str(&text).map_err(|source| ConfdError::Syntax { path: path(), source })?;
-    let Table { src, dest, keys, prefix, mode, uid, gid, check_cmd, reload_cmd } =
+    let TemplateSection { src, dest, keys, prefix, mode, uid, gid, check_cmd, reload_cmd } =
         document.template;
-    let wrong = |what: &str| ConfdError::Value { path: path(), what: what.to_owned() };
+    let invalid = |problem: &str| ConfdError::Value { path: path(), problem: problem.to_owned() };
     if !dest.is_absolute() || dest.file_name().is_none() {
-        return Err(wrong("dest must be an absolute path to a file"));
+        return Err(invalid("dest must be an absolute path to a file"));
     }
-    let prefix = given.map_or(prefix, str::to_owned);
-    if keys.is_empty() || keys.iter().any(|key| absolute(&prefix, key).is_empty()) {
-        return Err(wrong("keys must list at least one key, and must not include the root key"));
+    let prefix = prefix_override.map_or(prefix, str::to_owned);
+    if keys.is_empty() || keys.iter().any(|key| absolute_key(&prefix, key).is_empty()) {
+        return Err(invalid("keys must list at least one key, and must not include the root key"));
     }
-    let mode = mode.map(|mode| mode_of(&mode).ok_or_else(|| wrong("mode must be an octal string such as \"0644\"")));
-    Ok(Resource {
+    let mode = mode.map(|mode| {
+        parse_mode(&mode).ok_or_else(|| invalid("mode must be an octal string such as \"0644\""))
+    });
+    Ok(TemplateResource {
         file: path(),
         template: confdir.join("templates").join(src),
         dest,
@@ -149,7 +148,7 @@ fn resource(confdir: &Path, given: Option<&str>, file: &Path) -> Result<Resource
 }
 
 /// Parses an octal file mode. The leading 0 is required.
-fn mode_of(text: &str) -> Option<u32> {
+fn parse_mode(text: &str) -> Option<u32> {
     let digits = text.strip_prefix('0').filter(|rest| !rest.starts_with('+'))?;
     u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o777)
 }

@@ -33,7 +33,7 @@ impl DurationError {
             Self::NoUnit(number) => {
                 format!("write \"{number}s\", \"{number}m\", \"{number}h\" or \"{number}d\"")
             }
-            Self::UnknownUnit(unit) => match meant(unit) {
+            Self::UnknownUnit(unit) => match canonical_unit(unit) {
                 Some(known) => format!("did you mean \"{known}\"? Units are d, h, m, s and ms"),
                 None => "units are d, h, m, s and ms".to_owned(),
             },
@@ -56,13 +56,13 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let mut millis: u64 = 0;
     let mut smallest_so_far = u64::MAX;
     while !rest.is_empty() {
-        let (number, after) = split(rest, |byte| byte.is_ascii_digit());
+        let (number, after) = split_while(rest, |byte| byte.is_ascii_digit());
         let after = after.trim_ascii_start();
-        let (unit, after) = split(after, |byte| !byte.is_ascii_digit() && byte != b' ');
+        let (unit, after) = split_while(after, |byte| !byte.is_ascii_digit() && byte != b' ');
         if number.is_empty() {
             return Err(DurationError::NoNumber(unit.to_owned()));
         }
-        let factor = unit_length(number, unit)?;
+        let factor = millis_per_unit(number, unit)?;
         if factor >= smallest_so_far {
             return Err(DurationError::OutOfOrder(unit.to_owned()));
         }
@@ -74,25 +74,25 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     Ok(Duration::from_millis(millis))
 }
 
-fn split(text: &str, belongs: impl Fn(u8) -> bool) -> (&str, &str) {
-    let end = text.bytes().position(|byte| !belongs(byte)).unwrap_or(text.len());
+fn split_while(text: &str, predicate: impl Fn(u8) -> bool) -> (&str, &str) {
+    let end = text.bytes().position(|byte| !predicate(byte)).unwrap_or(text.len());
     // Both predicates stop at an ASCII character or at the end of the text, so `end` is a character
     // boundary.
     text.split_at(end)
 }
 
-fn unit_length(number: &str, unit: &str) -> Result<u64, DurationError> {
+fn millis_per_unit(number: &str, unit: &str) -> Result<u64, DurationError> {
     if unit.is_empty() {
         return Err(DurationError::NoUnit(number.to_owned()));
     }
     // Reject `M`: systemd reads it as months, not minutes.
-    let known = meant(unit).filter(|_| unit != "M");
+    let known = canonical_unit(unit).filter(|_| unit != "M");
     let known = DURATION_UNITS.iter().find(|(name, _)| Some(*name) == known);
     known.map(|(_, length)| *length).ok_or_else(|| DurationError::UnknownUnit(unit.to_owned()))
 }
 
 /// Maps a spelling of a unit, such as `hours`, to its short form, such as `h`.
-fn meant(unit: &str) -> Option<&'static str> {
+fn canonical_unit(unit: &str) -> Option<&'static str> {
     match unit.to_ascii_lowercase().as_str() {
         "d" | "day" | "days" => Some("d"),
         "h" | "hr" | "hrs" | "hour" | "hours" => Some("h"),

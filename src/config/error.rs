@@ -2,13 +2,13 @@
 
 use std::{fmt, path::Path, sync::Arc};
 
-use super::origin::Place;
+use super::origin::FileLocation;
 
 /// The exit code of a command that finds the configuration invalid.
-pub const EXIT_CODE: u8 = 3;
+pub const INVALID_CONFIG_EXIT_CODE: u8 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub enum ConfigErrorKind {
     /// The file or directory cannot be read.
     Unreadable,
     /// The file is not valid TOML.
@@ -24,10 +24,10 @@ pub enum Kind {
     Conflict,
 }
 
-impl Kind {
+impl ConfigErrorKind {
     /// Returns the stable, machine-readable code of this error kind.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn code(self) -> &'static str {
         match self {
             Self::Unreadable => "unreadable",
             Self::Syntax => "syntax",
@@ -42,15 +42,15 @@ impl Kind {
 
 /// A single configuration error, with its location and a hint on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.sentence())]
+#[error("{}", self.message())]
 pub struct ConfigError {
     /// The file or directory that has the error.
     pub file: Arc<Path>,
     /// The line and column of the error, or `None` if the file could not be read.
-    pub place: Option<Place>,
+    pub location: Option<FileLocation>,
     /// The dotted key, such as `check.interval`. Empty if the error is not about a particular key.
     pub key: String,
-    pub kind: Kind,
+    pub kind: ConfigErrorKind,
     /// A description of the error, such as `unknown key`.
     pub problem: String,
     /// An optional hint on how to fix the error.
@@ -58,14 +58,14 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    fn sentence(&self) -> String {
-        let at = match &self.place {
+    fn message(&self) -> String {
+        let location = match &self.location {
             Some(place) => place.to_string(),
             None => self.file.display().to_string(),
         };
         let key = if self.key.is_empty() { String::new() } else { format!("{}: ", self.key) };
         let help = self.help.as_deref().map(|help| format!("; {help}")).unwrap_or_default();
-        format!("{at}: {key}{}{help}", self.problem)
+        format!("{location}: {key}{}{help}", self.problem)
     }
 }
 

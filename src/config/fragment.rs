@@ -9,20 +9,25 @@ use super::{
     error::ConfigError,
     keys::{Fragment, known_keys},
     probes,
-    reader::{Reader, parse},
+    reader::{Reader, parse_toml},
     suggest,
-    zones::Zones,
+    zones::ZoneResolver,
 };
 
 /// Parses `text`, the content of `file`. If there are errors, the returned fragment contains only
 /// the valid values.
-pub(super) fn read(file: &Arc<Path>, text: &str, zones: &Zones) -> (Fragment, Vec<ConfigError>) {
+pub(super) fn parse_fragment(
+    file: &Arc<Path>,
+    text: &str,
+    zones: &ZoneResolver,
+) -> (Fragment, Vec<ConfigError>) {
     let mut fragment = Fragment::default();
-    let errors = parse(file, text, zones, |reader, table| walk(reader, &mut fragment, table, ""));
+    let errors =
+        parse_toml(file, text, zones, |reader, table| read_table(reader, &mut fragment, table, ""));
     (fragment, errors)
 }
 
-fn walk(reader: &mut Reader<'_>, fragment: &mut Fragment, table: &DeTable<'_>, prefix: &str) {
+fn read_table(reader: &mut Reader<'_>, fragment: &mut Fragment, table: &DeTable<'_>, prefix: &str) {
     for (name, node) in table {
         let path = if prefix.is_empty() {
             name.get_ref().to_string()
@@ -30,19 +35,19 @@ fn walk(reader: &mut Reader<'_>, fragment: &mut Fragment, table: &DeTable<'_>, p
             format!("{prefix}.{}", name.get_ref())
         };
         if path == "window" {
-            fragment.windows = reader.list(&path, node, entries::window);
+            fragment.windows = reader.read_table_list(&path, node, entries::read_window);
         } else if path == "freeze" {
-            fragment.freezes = reader.list(&path, node, entries::freeze);
+            fragment.freezes = reader.read_table_list(&path, node, entries::read_freeze);
         } else if path == "probe" {
-            fragment.probes = reader.list(&path, node, probes::probe);
+            fragment.probes = reader.read_table_list(&path, node, probes::read_probe);
         } else if fragment.try_read_key(reader, &path, node) {
         } else if !is_section(&path) {
-            reader.unknown(name, &path, suggest::key(&path, known_keys()));
+            reader.report_unknown_key(name, &path, suggest::unknown_key_hint(&path, known_keys()));
         } else if let DeValue::Table(table) = node.get_ref() {
-            walk(reader, fragment, table, &path);
+            read_table(reader, fragment, table, &path);
         } else {
             let help = format!("write [{path}] on a line of its own, and its keys below");
-            reader.wrong_type(&path, node, "a section", Some(help));
+            reader.report_wrong_type(&path, node, "a section", Some(help));
         }
     }
 }

@@ -14,22 +14,22 @@ use toml::de::{DeTable, DeValue};
 
 use super::{
     address,
-    error::{ConfigError, ConfigErrors, Kind},
+    error::{ConfigError, ConfigErrorKind, ConfigErrors},
     keys::{Fragment, MergedConfig, known_keys},
     layers,
-    notify::Notify,
+    notify::NotifySettings,
     origin::Located,
-    reader::{self, Node, Reader},
+    reader::{self, Reader, TomlNode},
     suggest,
-    value::{self, Complaint, between, parsed},
-    zones::Zones,
+    value::{self, ValueProblem, duration_reader, read_parsed},
+    zones::ZoneResolver,
 };
 
-pub const FILE: &str = "/etc/lockkeeper-hub/hub.toml";
+pub const CONFIG_PATH: &str = "/etc/lockkeeper-hub/hub.toml";
 
 /// The backend in which the hub stores the lock's semaphores.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Store {
+pub enum HubStoreKind {
     /// Store the semaphores in etcd, shared with the agents and with other hub instances.
     Etcd,
     /// Store the semaphores in a local file, for a fleet without etcd.
@@ -38,11 +38,11 @@ pub enum Store {
 
 /// The validated configuration of the hub.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Hub {
+pub struct HubSettings {
     /// The address on which the hub serves the lock (default `127.0.0.1:3333`).
     pub listen: SocketAddr,
     /// The storage backend: `etcd` (the default) or `embedded`.
-    pub store: Store,
+    pub store: HubStoreKind,
     /// A waiting client loses its place in the queue if it has not polled for this long. At least
     /// 2s; the default of 11m is twice Zincati's longest polling interval.
     pub ticket_ttl: Duration,
@@ -52,7 +52,7 @@ pub struct Hub {
     /// suggestion). Zincati ignores it.
     pub ask_again: Duration,
     /// The etcd connection, used with `store = "etcd"`.
-    pub etcd: super::settings::Etcd,
+    pub etcd: super::settings::EtcdSettings,
     /// The database file of the embedded store (default `/var/lib/lockkeeper-hub/slots.redb`).
     pub embedded_path: PathBuf,
     /// The number of lock slots of each group, applied to the embedded store at every start. With
@@ -62,27 +62,28 @@ pub struct Hub {
     /// the hub may use it.
     pub token_file: Option<PathBuf>,
     /// The TLS settings. If unset, the hub serves plain HTTP.
-    pub tls: Option<Tls>,
+    pub tls: Option<HubTlsSettings>,
     /// A client that does not state how long it needs its slot is overdue after this time (default
     /// 1h; 0s means never).
     pub expected: Duration,
     /// The settings of the fleet's status page. If unset, the page is not served.
-    pub view: Option<View>,
-    pub notify: Notify,
+    pub view: Option<HubViewSettings>,
+    pub notify: NotifySettings,
 }
 
-impl Hub {
+impl HubSettings {
     /// Returns the path of the notification outbox for the embedded store, or `None` if no
     /// notifications are configured.
     #[must_use]
-    pub fn outbox(&self) -> Option<PathBuf> {
-        (!self.notify.ways().is_empty()).then(|| self.embedded_path.with_extension("outbox.json"))
+    pub fn outbox_path(&self) -> Option<PathBuf> {
+        (!self.notify.transports().is_empty())
+            .then(|| self.embedded_path.with_extension("outbox.json"))
     }
 }
 
 /// `[view]`: the server for the fleet's status page and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct View {
+pub struct HubViewSettings {
     pub listen: SocketAddr,
     /// A file with the tokens that grant access to the page. Required unless `listen` is a loopback
     /// address.
@@ -91,7 +92,7 @@ pub struct View {
 
 /// `[tls]`: the hub's server certificate and optional client authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tls {
+pub struct HubTlsSettings {
     /// A PEM file with the hub's certificate and any intermediate certificates.
     pub cert_file: PathBuf,
     /// A PEM file with the private key of the hub's certificate.
@@ -128,19 +129,19 @@ pub const KEYS: &[&str] = &[
     "view.token_file",
 ];
 
-fn keys() -> impl Iterator<Item = &'static str> {
+fn all_hub_keys() -> impl Iterator<Item = &'static str> {
     KEYS.iter().copied().chain(known_keys().filter(|key| key.starts_with("notify.")))
 }
 
 /// The values that the hub's configuration file sets, before defaults are applied.
 #[derive(Default)]
-struct Said {
+struct HubFragment {
     notify: Fragment,
     expected: Option<Located<Duration>>,
     view_listen: Option<Located<SocketAddr>>,
     view_token_file: Option<Located<PathBuf>>,
     listen: Option<Located<SocketAddr>>,
-    store: Option<Located<Store>>,
+    store: Option<Located<HubStoreKind>>,
     ticket_ttl: Option<Located<Duration>>,
     settle: Option<Located<Duration>>,
     ask_again: Option<Located<Duration>>,
@@ -167,129 +168,151 @@ const fn secs(count: u64) -> Duration {
 const DAY: Duration = secs(24 * 3600);
 
 /// Loads the hub's configuration from `path`. If the file does not exist, the defaults apply.
-pub fn load(path: &Path) -> Result<Hub, ConfigErrors> {
+pub fn load(path: &Path) -> Result<HubSettings, ConfigErrors> {
     let mut errors = Vec::new();
     let missing = std::fs::symlink_metadata(path)
         .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
-    let layer = if missing { None } else { layers::read_one(path, &mut errors) };
+    let layer = if missing { None } else { layers::read_layer(path, &mut errors) };
     let file: Arc<Path> = Arc::from(path);
-    let mut said = Said::default();
+    let mut fragment = HubFragment::default();
     if let Some(layer) = layer {
-        errors.extend(reader::parse(
+        errors.extend(reader::parse_toml(
             &file,
             &layer.text,
-            &Zones::new(Path::new("/")),
-            |reader, table| walk(reader, &mut said, table, ""),
+            &ZoneResolver::new(Path::new("/")),
+            |reader, table| read_table(reader, &mut fragment, table, ""),
         ));
     }
-    errors.extend(said.conflicts(&file));
-    if errors.is_empty() { Ok(said.into_hub()) } else { Err(ConfigErrors(errors)) }
+    errors.extend(fragment.find_conflicts(&file));
+    if errors.is_empty() { Ok(fragment.into_settings()) } else { Err(ConfigErrors(errors)) }
 }
 
-fn walk(reader: &mut Reader<'_>, said: &mut Said, table: &DeTable<'_>, prefix: &str) {
+fn read_table(
+    reader: &mut Reader<'_>,
+    fragment: &mut HubFragment,
+    table: &DeTable<'_>,
+    prefix: &str,
+) {
     for (name, node) in table {
         let path = match prefix {
             "" => name.get_ref().to_string(),
             _ => format!("{prefix}.{}", name.get_ref()),
         };
-        let section = keys().any(|key| key.starts_with(&format!("{path}.")));
-        if said.set(reader, &path, node) {
-        } else if !section {
-            let known = suggest::nearest(&path, keys());
+        let is_section = all_hub_keys().any(|key| key.starts_with(&format!("{path}.")));
+        if fragment.try_read_key(reader, &path, node) {
+        } else if !is_section {
+            let known = suggest::closest_match(&path, all_hub_keys());
             let help = known.map_or_else(
-                || format!("expected one of {}", suggest::listed(keys())),
+                || format!("expected one of {}", suggest::format_alternatives(all_hub_keys())),
                 |known| format!("did you mean \"{known}\"?"),
             );
-            reader.unknown(name, &path, help);
+            reader.report_unknown_key(name, &path, help);
         } else if let DeValue::Table(table) = node.get_ref() {
-            walk(reader, said, table, &path);
+            read_table(reader, fragment, table, &path);
         } else {
             let help = format!("write [{path}] on a line of its own, and its keys below");
-            reader.wrong_type(&path, node, "a section", Some(help));
+            reader.report_wrong_type(&path, node, "a section", Some(help));
         }
     }
 }
 
-impl Said {
+impl HubFragment {
     /// Reads `node` as the value of the key `path`. Returns `false` if `path` is not a known key.
-    fn set(&mut self, reader: &mut Reader<'_>, path: &str, node: &Node<'_>) -> bool {
+    fn try_read_key(&mut self, reader: &mut Reader<'_>, path: &str, node: &TomlNode<'_>) -> bool {
         let hour = secs(3600);
         match path {
-            "listen" => self.listen = reader.located(path, node, listen),
-            "store" => self.store = reader.located(path, node, store),
+            "listen" => self.listen = reader.located(path, node, read_listen_address),
+            "store" => self.store = reader.located(path, node, read_store_kind),
             "ticket_ttl" => {
-                self.ticket_ttl = reader.located(path, node, between(secs(2), DAY));
+                self.ticket_ttl = reader.located(path, node, duration_reader(secs(2), DAY));
             }
-            "settle" => self.settle = reader.located(path, node, between(Duration::ZERO, DAY)),
+            "settle" => {
+                self.settle = reader.located(path, node, duration_reader(Duration::ZERO, DAY))
+            }
             "ask_again" => {
-                self.ask_again = reader.located(path, node, between(Duration::ZERO, hour));
+                self.ask_again = reader.located(path, node, duration_reader(Duration::ZERO, hour));
             }
-            "etcd.endpoints" => self.endpoints = reader.located(path, node, address::endpoints),
-            "etcd.prefix" => self.prefix = reader.located(path, node, value::prefix),
+            "etcd.endpoints" => {
+                self.endpoints = reader.located(path, node, address::read_endpoints)
+            }
+            "etcd.prefix" => self.prefix = reader.located(path, node, value::read_etcd_prefix),
             "etcd.timeout" => {
-                let bounds = between(Duration::from_millis(100), secs(60));
+                let bounds = duration_reader(Duration::from_millis(100), secs(60));
                 self.timeout = reader.located(path, node, bounds);
             }
-            "etcd.ca_file" => self.etcd_ca_file = reader.located(path, node, file),
-            "etcd.cert_file" => self.etcd_cert_file = reader.located(path, node, file),
-            "etcd.key_file" => self.etcd_key_file = reader.located(path, node, file),
-            "etcd.user" => self.etcd_user = reader.located(path, node, value::user),
-            "etcd.password_file" => self.etcd_password_file = reader.located(path, node, file),
-            "embedded.path" => self.embedded_path = reader.located(path, node, file),
-            "groups" => self.groups = reader.located(path, node, groups),
-            "auth.token_file" => self.token_file = reader.located(path, node, file),
-            "tls.cert_file" => self.cert_file = reader.located(path, node, file),
-            "tls.key_file" => self.key_file = reader.located(path, node, file),
-            "tls.client_ca_file" => self.client_ca_file = reader.located(path, node, file),
-            "expected" => {
-                self.expected = reader.located(path, node, between(Duration::ZERO, 7 * DAY));
+            "etcd.ca_file" => self.etcd_ca_file = reader.located(path, node, read_absolute_path),
+            "etcd.cert_file" => {
+                self.etcd_cert_file = reader.located(path, node, read_absolute_path)
             }
-            "view.listen" => self.view_listen = reader.located(path, node, listen),
-            "view.token_file" => self.view_token_file = reader.located(path, node, file),
-            _ => return path.starts_with("notify.") && self.notify.try_read_key(reader, path, node),
+            "etcd.key_file" => self.etcd_key_file = reader.located(path, node, read_absolute_path),
+            "etcd.user" => self.etcd_user = reader.located(path, node, value::read_etcd_user),
+            "etcd.password_file" => {
+                self.etcd_password_file = reader.located(path, node, read_absolute_path)
+            }
+            "embedded.path" => self.embedded_path = reader.located(path, node, read_absolute_path),
+            "groups" => self.groups = reader.located(path, node, read_group_slots),
+            "auth.token_file" => self.token_file = reader.located(path, node, read_absolute_path),
+            "tls.cert_file" => self.cert_file = reader.located(path, node, read_absolute_path),
+            "tls.key_file" => self.key_file = reader.located(path, node, read_absolute_path),
+            "tls.client_ca_file" => {
+                self.client_ca_file = reader.located(path, node, read_absolute_path)
+            }
+            "expected" => {
+                self.expected =
+                    reader.located(path, node, duration_reader(Duration::ZERO, 7 * DAY));
+            }
+            "view.listen" => self.view_listen = reader.located(path, node, read_listen_address),
+            "view.token_file" => {
+                self.view_token_file = reader.located(path, node, read_absolute_path)
+            }
+            _ => {
+                return path.starts_with("notify.") && self.notify.try_read_key(reader, path, node);
+            }
         }
         true
     }
 
     /// Returns an error for each key that is invalid without another setting.
-    fn conflicts(&self, file: &Arc<Path>) -> Vec<ConfigError> {
-        let needs = |key: &str, has: &Option<Located<PathBuf>>, other: &str, found: bool| {
-            let place = has.as_ref()?.origin.place().cloned();
-            (!found).then(|| ConfigError {
-                file: file.clone(),
-                place,
-                key: key.to_owned(),
-                kind: Kind::Conflict,
-                problem: format!("also requires {other}"),
-                help: None,
-            })
-        };
+    fn find_conflicts(&self, file: &Arc<Path>) -> Vec<ConfigError> {
+        let needs =
+            |key: &str, value: &Option<Located<PathBuf>>, other: &str, other_is_set: bool| {
+                let place = value.as_ref()?.origin.location().cloned();
+                (!other_is_set).then(|| ConfigError {
+                    file: file.clone(),
+                    location: place,
+                    key: key.to_owned(),
+                    kind: ConfigErrorKind::Conflict,
+                    problem: format!("also requires {other}"),
+                    help: None,
+                })
+            };
         let (cert, key) = (self.cert_file.is_some(), self.key_file.is_some());
         let (etcd_cert, etcd_key) = (self.etcd_cert_file.is_some(), self.etcd_key_file.is_some());
-        let embedded = self.store.as_ref().is_some_and(|store| store.value == Store::Embedded);
+        let embedded =
+            self.store.as_ref().is_some_and(|store| store.value == HubStoreKind::Embedded);
         let groups = self.groups.as_ref().filter(|_| !embedded).map(|groups| ConfigError {
             file: file.clone(),
-            place: groups.origin.place().cloned(),
+            location: groups.origin.location().cloned(),
             key: "groups".to_owned(),
-            kind: Kind::Conflict,
+            kind: ConfigErrorKind::Conflict,
             problem: "requires store = \"embedded\"".to_owned(),
             help: Some("with etcd, use rebootctl set-max instead".to_owned()),
         });
-        let open = self
+        let exposed_view = self
             .view_listen
             .as_ref()
             .filter(|listen| !listen.value.ip().is_loopback() && self.view_token_file.is_none());
-        let open = open.map(|listen| ConfigError {
+        let exposed_view = exposed_view.map(|listen| ConfigError {
             file: file.clone(),
-            place: listen.origin.place().cloned(),
+            location: listen.origin.location().cloned(),
             key: "view.listen".to_owned(),
-            kind: Kind::Conflict,
+            kind: ConfigErrorKind::Conflict,
             problem: "would show anyone on the network which machines lack updates".to_owned(),
             help: Some("set view.token_file, or listen on 127.0.0.1 behind a proxy".to_owned()),
         });
         [
             groups,
-            open,
+            exposed_view,
             needs(
                 "view.token_file",
                 &self.view_token_file,
@@ -307,9 +330,9 @@ impl Said {
         .collect()
     }
 
-    fn into_hub(self) -> Hub {
+    fn into_settings(self) -> HubSettings {
         let built_in = super::settings::Settings::default().etcd;
-        let tls = self.cert_file.zip(self.key_file).map(|(cert, key)| Tls {
+        let tls = self.cert_file.zip(self.key_file).map(|(cert, key)| HubTlsSettings {
             cert_file: cert.value,
             key_file: key.value,
             client_ca_file: self.client_ca_file.map(|file| file.value),
@@ -317,48 +340,54 @@ impl Said {
         let mut shared = MergedConfig::built_in();
         shared.overlay(self.notify, &mut Vec::new());
         let token_file = self.view_token_file.map(|file| file.value);
-        Hub {
-            notify: shared.notify(),
-            view: self.view_listen.map(|listen| View { listen: listen.value, token_file }),
-            expected: or(self.expected, secs(3600)),
-            listen: or(self.listen, SocketAddr::from(([127, 0, 0, 1], 3333))),
-            store: or(self.store, Store::Etcd),
-            ticket_ttl: or(self.ticket_ttl, secs(11 * 60)),
-            settle: or(self.settle, Duration::ZERO),
-            ask_again: or(self.ask_again, secs(10)),
-            etcd: super::settings::Etcd {
-                endpoints: or(self.endpoints, built_in.endpoints.clone()),
-                prefix: or(self.prefix, built_in.prefix.clone()),
-                timeout: or(self.timeout, built_in.timeout),
+        HubSettings {
+            notify: shared.notify_settings(),
+            view: self
+                .view_listen
+                .map(|listen| HubViewSettings { listen: listen.value, token_file }),
+            expected: value_or(self.expected, secs(3600)),
+            listen: value_or(self.listen, SocketAddr::from(([127, 0, 0, 1], 3333))),
+            store: value_or(self.store, HubStoreKind::Etcd),
+            ticket_ttl: value_or(self.ticket_ttl, secs(11 * 60)),
+            settle: value_or(self.settle, Duration::ZERO),
+            ask_again: value_or(self.ask_again, secs(10)),
+            etcd: super::settings::EtcdSettings {
+                endpoints: value_or(self.endpoints, built_in.endpoints.clone()),
+                prefix: value_or(self.prefix, built_in.prefix.clone()),
+                timeout: value_or(self.timeout, built_in.timeout),
                 ca_file: self.etcd_ca_file.map(|file| file.value),
                 cert_file: self.etcd_cert_file.map(|file| file.value),
                 key_file: self.etcd_key_file.map(|file| file.value),
                 user: self.etcd_user.and_then(|user| user.value),
                 password_file: self.etcd_password_file.map(|file| file.value),
             },
-            embedded_path: or(
+            embedded_path: value_or(
                 self.embedded_path,
                 PathBuf::from("/var/lib/lockkeeper-hub/slots.redb"),
             ),
-            groups: or(self.groups, BTreeMap::new()),
+            groups: value_or(self.groups, BTreeMap::new()),
             token_file: self.token_file.map(|file| file.value),
             tls,
         }
     }
 }
 
-impl Default for Hub {
+impl Default for HubSettings {
     fn default() -> Self {
-        Said::default().into_hub()
+        HubFragment::default().into_settings()
     }
 }
 
-fn or<T>(said: Option<Located<T>>, built_in: T) -> T {
-    said.map_or(built_in, |located| located.value)
+fn value_or<T>(configured: Option<Located<T>>, built_in: T) -> T {
+    configured.map_or(built_in, |located| located.value)
 }
 
-fn listen(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<SocketAddr> {
-    parsed(reader, key, node, |text| {
+fn read_listen_address(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<SocketAddr> {
+    read_parsed(reader, key, node, |text| {
         text.parse().map_err(|_| {
             let help = "write ADDRESS:PORT, such as \"127.0.0.1:3333\" or \"[::]:3333\"";
             (format!("{text:?} is not a valid listen address"), Some(help.to_owned()))
@@ -366,10 +395,14 @@ fn listen(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<SocketA
     })
 }
 
-fn store(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Store> {
-    parsed(reader, key, node, |text| match text {
-        "etcd" => Ok(Store::Etcd),
-        "embedded" => Ok(Store::Embedded),
+fn read_store_kind(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<HubStoreKind> {
+    read_parsed(reader, key, node, |text| match text {
+        "etcd" => Ok(HubStoreKind::Etcd),
+        "embedded" => Ok(HubStoreKind::Embedded),
         _ => {
             let help = "write \"etcd\" or \"embedded\"".to_owned();
             Err((format!("unknown store {text:?}"), Some(help)))
@@ -378,9 +411,18 @@ fn store(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Store> {
 }
 
 /// Reads `[groups]`, which maps group names to slot counts, as in `web = 2`.
-fn groups(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<BTreeMap<String, u32>> {
+fn read_group_slots(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<BTreeMap<String, u32>> {
     let DeValue::Table(table) = node.get_ref() else {
-        reader.wrong_type(key, node, "a section", Some("write [groups], followed by lines such as web = 2".into()));
+        reader.report_wrong_type(
+            key,
+            node,
+            "a section",
+            Some("write [groups], followed by lines such as web = 2".into()),
+        );
         return None;
     };
     let mut groups = BTreeMap::new();
@@ -388,25 +430,37 @@ fn groups(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<BTreeMa
         let (path, help) = (format!("{key}.{}", name.get_ref()), "write web = 2".to_owned());
         if !is_group_name(name.get_ref()) {
             let help = "use only letters, digits, \".\" and \"-\"".to_owned();
-            reader.complain(Kind::BadValue, &path, node, "is not a valid group name", help);
+            reader.report_error(
+                ConfigErrorKind::BadValue,
+                &path,
+                node,
+                "is not a valid group name",
+                help,
+            );
         } else if let DeValue::Integer(number) = node.get_ref() {
             match number.to_string().parse() {
                 Ok(slots @ 1..) => {
                     groups.insert(name.get_ref().to_string(), slots);
                 }
                 Ok(0) | Err(_) => {
-                    reader.complain(Kind::BadValue, &path, node, "must be at least 1", help);
+                    reader.report_error(
+                        ConfigErrorKind::BadValue,
+                        &path,
+                        node,
+                        "must be at least 1",
+                        help,
+                    );
                 }
             }
         } else {
-            reader.wrong_type(&path, node, "a number of slots", Some(help));
+            reader.report_wrong_type(&path, node, "a number of slots", Some(help));
         }
     }
     Some(groups)
 }
 
-fn file(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<PathBuf> {
-    parsed(reader, key, node, |text| -> Result<PathBuf, Complaint> {
+fn read_absolute_path(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<PathBuf> {
+    read_parsed(reader, key, node, |text| -> Result<PathBuf, ValueProblem> {
         if text.starts_with('/') && !text.contains(char::is_control) {
             return Ok(PathBuf::from(text));
         }

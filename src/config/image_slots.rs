@@ -3,10 +3,10 @@
 
 use std::path::{Component, Path};
 
-use super::value::Complaint;
+use super::value::ValueProblem;
 
 /// The default of `slots.carry`: the paths under `/etc` that are copied into an image slot.
-const CARRY: &[&str] = &[
+const DEFAULT_CARRIED_PATHS: &[&str] = &[
     "/etc/adjtime",
     "/etc/fstab",
     "/etc/group",
@@ -33,35 +33,35 @@ const CARRY: &[&str] = &[
 ];
 
 /// The default of `slots.share`: the machine's directories that every image slot shares.
-const SHARE: &[&str] = &["/home", "/root", "/srv", "/var"];
+const DEFAULT_SHARED_DIRS: &[&str] = &["/home", "/root", "/srv", "/var"];
 
 /// Every image slot must share `/var`, because all of lockkeeper's state is stored there.
-const NEEDED: &str = "/var";
+const REQUIRED_SHARED_DIR: &str = "/var";
 
-pub(super) fn carry() -> Vec<String> {
-    CARRY.iter().map(|&path| path.to_owned()).collect()
+pub(super) fn default_carried_paths() -> Vec<String> {
+    DEFAULT_CARRIED_PATHS.iter().map(|&path| path.to_owned()).collect()
 }
 
-pub(super) fn share() -> Vec<String> {
-    SHARE.iter().map(|&path| path.to_owned()).collect()
+pub(super) fn default_shared_dirs() -> Vec<String> {
+    DEFAULT_SHARED_DIRS.iter().map(|&path| path.to_owned()).collect()
 }
 
-fn is_plain(text: &str) -> bool {
+fn is_normalized_absolute_path(text: &str) -> bool {
     let parts = Path::new(text).components();
-    let known = |part| matches!(part, Component::RootDir | Component::Normal(_));
+    let is_normal = |part| matches!(part, Component::RootDir | Component::Normal(_));
     text.starts_with('/')
         && !text.ends_with('/')
         && !text.contains("//")
         && !text.contains(|letter: char| letter.is_control() || letter.is_whitespace())
-        && parts.into_iter().all(known)
+        && parts.into_iter().all(is_normal)
         && !text.split('/').any(|part| part == ".")
 }
 
 /// Validates one entry of `slots.carry`: a path under `/etc`. Only its last component may contain
 /// the wildcard `*`.
-pub(super) fn carried(text: &str) -> Result<(), Complaint> {
-    let folder = text.rsplit_once('/').map_or("", |(folder, _)| folder);
-    if is_plain(text) && text.starts_with("/etc/") && !folder.contains('*') {
+pub(super) fn check_carried_path(text: &str) -> Result<(), ValueProblem> {
+    let dir = text.rsplit_once('/').map_or("", |(dir, _)| dir);
+    if is_normalized_absolute_path(text) && text.starts_with("/etc/") && !dir.contains('*') {
         return Ok(());
     }
     let help = "write a path below /etc, such as \"/etc/ssh/ssh_host_*\"".to_owned();
@@ -69,11 +69,15 @@ pub(super) fn carried(text: &str) -> Result<(), Complaint> {
 }
 
 /// Validates one entry of `slots.share`: a data directory, not part of the operating system.
-pub(super) fn shared(text: &str) -> Result<(), Complaint> {
+pub(super) fn check_shared_dir(text: &str) -> Result<(), ValueProblem> {
     let top = text.split('/').nth(1).unwrap_or_default();
-    let own =
+    let system_dirs =
         ["", ".slots", "bin", "boot", "dev", "etc", "lib", "proc", "run", "sbin", "sys", "usr"];
-    if is_plain(text) && !text.contains('*') && !own.contains(&top) && !top.starts_with("lib") {
+    if is_normalized_absolute_path(text)
+        && !text.contains('*')
+        && !system_dirs.contains(&top)
+        && !top.starts_with("lib")
+    {
         return Ok(());
     }
     let help = match top {
@@ -86,8 +90,8 @@ pub(super) fn shared(text: &str) -> Result<(), Complaint> {
 }
 
 /// Returns the required directory (`/var`) if `shared` does not contain it.
-pub(super) fn lacking(shared: &[String]) -> Option<&'static str> {
-    (!shared.iter().any(|folder| folder == NEEDED)).then_some(NEEDED)
+pub(super) fn missing_required_dir(shared: &[String]) -> Option<&'static str> {
+    (!shared.iter().any(|dir| dir == REQUIRED_SHARED_DIR)).then_some(REQUIRED_SHARED_DIR)
 }
 
 #[cfg(test)]
@@ -95,24 +99,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_built_in_lists_are_allowed() {
-        assert!(carry().iter().all(|path| carried(path).is_ok()));
-        assert!(share().iter().all(|path| shared(path).is_ok()));
-        assert_eq!(lacking(&share()), None);
-        assert_eq!(lacking(&["/srv".to_owned()]), Some("/var"));
+    fn default_lists_are_valid() {
+        assert!(default_carried_paths().iter().all(|path| check_carried_path(path).is_ok()));
+        assert!(default_shared_dirs().iter().all(|path| check_shared_dir(path).is_ok()));
+        assert_eq!(missing_required_dir(&default_shared_dirs()), None);
+        assert_eq!(missing_required_dir(&["/srv".to_owned()]), Some("/var"));
     }
 
     #[test]
-    fn neither_the_system_nor_odd_paths_are_taken() {
+    fn system_and_malformed_paths_are_rejected() {
         for path in ["etc/hosts", "/etc/../var", "/etc/*/x", "/etc/", "/usr/x", "/etc//x", ""] {
-            assert!(carried(path).is_err(), "{path}");
+            assert!(check_carried_path(path).is_err(), "{path}");
         }
         for path in ["/", "/usr", "/etc/x", "/lib64", "/srv/*", "srv", "/.slots", "/a b", "/a/./b"]
         {
-            assert!(shared(path).is_err(), "{path}");
+            assert!(check_shared_dir(path).is_err(), "{path}");
         }
         for path in ["/boot", "/boot/efi"] {
-            let (_, help) = shared(path).unwrap_err();
+            let (_, help) = check_shared_dir(path).unwrap_err();
             assert!(help.unwrap().contains("remove it from the list"), "{path}");
         }
     }

@@ -6,26 +6,27 @@ use std::{fmt, path::PathBuf, time::Duration};
 use jiff::civil::Time;
 use lockkeeper_core::{
     packages::choice::Origins,
-    reboot::{reboot_kind::Fast, stale::Mode},
+    reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
 };
 use semver::VersionReq;
 use serde_json::Value;
 
 use super::{
     address,
-    choices::{Digest, WebhookFormat},
+    choices::{DigestInterval, WebhookFormat},
     entries::{FreezeEntry, WindowEntry},
     image_slots, notify,
-    origin::{Located, Origin, Place},
+    origin::{FileLocation, Located, Origin},
     probes::ProbeEntry,
     rate::Rate,
-    reader::{Node, Reader},
+    reader::{Reader, TomlNode},
     settings::{
-        ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure,
-        OnOverdue, Phased, Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
+        ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy, MeteredPolicy,
+        NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure, OnOverdue,
+        PhasedUpdatePolicy, RemovalPolicy, ResurrectedPolicy, SnapshotBackend, Strategy,
     },
-    show::Effective,
-    value::{self, between, texts},
+    show::EffectiveValue,
+    value::{self, duration_reader, string_list_reader},
 };
 
 const fn secs(count: u64) -> Duration {
@@ -103,123 +104,123 @@ macro_rules! keys {
 
 // Each row is: dotted key, field: type = default value, reader function.
 keys! {
-    "strategy", strategy: Strategy = Strategy::Off, value::choice;
-    "check.first", check_first: Duration = secs(7 * 60), between(Duration::ZERO, 7 * DAY);
-    "check.interval", check_interval: Duration = secs(45 * 60), between(secs(10), 7 * DAY);
-    "check.spread", check_spread: Duration = secs(5 * 60), between(Duration::ZERO, 7 * DAY);
-    "channel.name", channel_name: Option<String> = None, value::channel;
-    "channel.urls", channel_urls: Vec<String> = Vec::new(), texts(address::channel_url);
+    "strategy", strategy: Strategy = Strategy::Off, value::read_keyword;
+    "check.first", check_first: Duration = secs(7 * 60), duration_reader(Duration::ZERO, 7 * DAY);
+    "check.interval", check_interval: Duration = secs(45 * 60), duration_reader(secs(10), 7 * DAY);
+    "check.spread", check_spread: Duration = secs(5 * 60), duration_reader(Duration::ZERO, 7 * DAY);
+    "channel.name", channel_name: Option<String> = None, value::read_channel_name;
+    "channel.urls", channel_urls: Vec<String> = Vec::new(), string_list_reader(address::check_channel_url);
     "channel.root", channel_root: Option<PathBuf> =
-        Some(PathBuf::from("/etc/lockkeeper/channel.root.json")), value::file;
-    "channel.ca_file", channel_ca_file: Option<PathBuf> = None, value::file;
+        Some(PathBuf::from("/etc/lockkeeper/channel.root.json")), value::read_optional_path;
+    "channel.ca_file", channel_ca_file: Option<PathBuf> = None, value::read_optional_path;
     "channel.graph_url", channel_graph_url: String = String::new(),
-        address::whole("https://updates.example.com/v1/graph");
+        address::full_url_reader("https://updates.example.com/v1/graph");
     "channel.omaha_url", channel_omaha_url: String = String::new(),
-        address::whole("https://updates.example.com/v1/update/");
-    "channel.omaha_app", channel_omaha_app: String = String::new(), value::application;
-    "channel.within", channel_within: Option<VersionReq> = None, value::within;
-    "download.limit", download_limit: Option<Rate> = None, value::rate;
-    "download.on_metered", download_on_metered: Metered = Metered::Go, value::choice;
-    "lock.group", lock_group: Vec<String> = vec!["default".to_owned()], value::groups;
-    "lock.settle", lock_settle: Duration = Duration::ZERO, between(Duration::ZERO, DAY);
-    "lock.expected", lock_expected: Duration = HOUR, between(secs(60), 7 * DAY);
-    "lock.on_overdue", lock_on_overdue: OnOverdue = OnOverdue::Wait, value::choice;
-    "lock.max_quarantined", lock_max_quarantined: u32 = 1, value::count(1, 1000);
+        address::full_url_reader("https://updates.example.com/v1/update/");
+    "channel.omaha_app", channel_omaha_app: String = String::new(), value::read_omaha_app_id;
+    "channel.within", channel_within: Option<VersionReq> = None, value::read_version_range;
+    "download.limit", download_limit: Option<Rate> = None, value::read_rate_limit;
+    "download.on_metered", download_on_metered: MeteredPolicy = MeteredPolicy::Go, value::read_keyword;
+    "lock.group", lock_group: Vec<String> = vec!["default".to_owned()], value::read_lock_groups;
+    "lock.settle", lock_settle: Duration = Duration::ZERO, duration_reader(Duration::ZERO, DAY);
+    "lock.expected", lock_expected: Duration = HOUR, duration_reader(secs(60), 7 * DAY);
+    "lock.on_overdue", lock_on_overdue: OnOverdue = OnOverdue::Wait, value::read_keyword;
+    "lock.max_quarantined", lock_max_quarantined: u32 = 1, value::integer_reader(1, 1000);
     "etcd.endpoints", etcd_endpoints: Vec<String> = vec!["http://127.0.0.1:2379".to_owned()],
-        address::endpoints;
-    "etcd.prefix", etcd_prefix: String = "/lockkeeper/v1".to_owned(), value::prefix;
+        address::read_endpoints;
+    "etcd.prefix", etcd_prefix: String = "/lockkeeper/v1".to_owned(), value::read_etcd_prefix;
     "etcd.timeout", etcd_timeout: Duration = secs(5),
-        between(Duration::from_millis(100), secs(60));
-    "etcd.ca_file", etcd_ca_file: Option<PathBuf> = None, value::file;
-    "etcd.cert_file", etcd_cert_file: Option<PathBuf> = None, value::file;
-    "etcd.key_file", etcd_key_file: Option<PathBuf> = None, value::file;
-    "etcd.user", etcd_user: Option<String> = None, value::user;
-    "etcd.password_file", etcd_password_file: Option<PathBuf> = None, value::file;
+        duration_reader(Duration::from_millis(100), secs(60));
+    "etcd.ca_file", etcd_ca_file: Option<PathBuf> = None, value::read_optional_path;
+    "etcd.cert_file", etcd_cert_file: Option<PathBuf> = None, value::read_optional_path;
+    "etcd.key_file", etcd_key_file: Option<PathBuf> = None, value::read_optional_path;
+    "etcd.user", etcd_user: Option<String> = None, value::read_etcd_user;
+    "etcd.password_file", etcd_password_file: Option<PathBuf> = None, value::read_optional_path;
     "fleet.forget_after", fleet_forget_after: Duration = 30 * DAY,
-        between(Duration::ZERO, 3650 * DAY);
+        duration_reader(Duration::ZERO, 3650 * DAY);
     "fleet.free_slots_after", fleet_free_slots_after: Duration = Duration::ZERO,
-        between(Duration::ZERO, 3650 * DAY);
-    "fleet_lock.url", fleet_lock_url: String = String::new(), address::lock_url;
-    "fleet_lock.token_file", fleet_lock_token_file: Option<PathBuf> = None, value::file;
-    "fleet_lock.ca_file", fleet_lock_ca_file: Option<PathBuf> = None, value::file;
-    "fleet_lock.cert_file", fleet_lock_cert_file: Option<PathBuf> = None, value::file;
-    "fleet_lock.key_file", fleet_lock_key_file: Option<PathBuf> = None, value::file;
-    "fleet_lock.interval", fleet_lock_interval: Duration = secs(30), between(secs(1), secs(600));
-    "fleet_lock.timeout", fleet_lock_timeout: Duration = secs(60), between(secs(1), secs(1800));
-    "notify.webhook_url_file", notify_webhook_url_file: Option<PathBuf> = None, value::file;
-    "notify.webhook_format", notify_webhook_format: WebhookFormat = WebhookFormat::Json, value::choice;
-    "notify.webhook_template_file", notify_webhook_template_file: Option<PathBuf> = None, value::file;
-    "notify.webhook_token_file", notify_webhook_token_file: Option<PathBuf> = None, value::file;
-    "notify.ping_url_file", notify_ping_url_file: Option<PathBuf> = None, value::file;
-    "notify.ca_file", notify_ca_file: Option<PathBuf> = None, value::file;
-    "notify.mail_to", notify_mail_to: Vec<String> = Vec::new(), texts(notify::address);
-    "notify.mail_from", notify_mail_from: String = String::new(), notify::sender;
-    "notify.page_url", notify_page_url: String = String::new(), address::base_url;
-    "notify.unchecked_after", notify_unchecked_after: Duration = 2 * DAY, between(Duration::ZERO, 365 * DAY);
-    "notify.digest", notify_digest: Digest = Digest::Daily, value::choice;
-    "notify.digest_at", notify_digest_at: Time = jiff::civil::time(8, 0, 0, 0), notify::time;
-    "notify.digest_always", notify_digest_always: bool = false, value::flag;
-    "blockers.users", blockers_users: Users = Users::Warn, value::choice;
-    "blockers.notice", blockers_notice: Duration = secs(60), between(Duration::ZERO, HOUR);
+        duration_reader(Duration::ZERO, 3650 * DAY);
+    "fleet_lock.url", fleet_lock_url: String = String::new(), address::read_fleet_lock_url;
+    "fleet_lock.token_file", fleet_lock_token_file: Option<PathBuf> = None, value::read_optional_path;
+    "fleet_lock.ca_file", fleet_lock_ca_file: Option<PathBuf> = None, value::read_optional_path;
+    "fleet_lock.cert_file", fleet_lock_cert_file: Option<PathBuf> = None, value::read_optional_path;
+    "fleet_lock.key_file", fleet_lock_key_file: Option<PathBuf> = None, value::read_optional_path;
+    "fleet_lock.interval", fleet_lock_interval: Duration = secs(30), duration_reader(secs(1), secs(600));
+    "fleet_lock.timeout", fleet_lock_timeout: Duration = secs(60), duration_reader(secs(1), secs(1800));
+    "notify.webhook_url_file", notify_webhook_url_file: Option<PathBuf> = None, value::read_optional_path;
+    "notify.webhook_format", notify_webhook_format: WebhookFormat = WebhookFormat::Json, value::read_keyword;
+    "notify.webhook_template_file", notify_webhook_template_file: Option<PathBuf> = None, value::read_optional_path;
+    "notify.webhook_token_file", notify_webhook_token_file: Option<PathBuf> = None, value::read_optional_path;
+    "notify.ping_url_file", notify_ping_url_file: Option<PathBuf> = None, value::read_optional_path;
+    "notify.ca_file", notify_ca_file: Option<PathBuf> = None, value::read_optional_path;
+    "notify.mail_to", notify_mail_to: Vec<String> = Vec::new(), string_list_reader(notify::check_mail_address);
+    "notify.mail_from", notify_mail_from: String = String::new(), notify::read_mail_from;
+    "notify.page_url", notify_page_url: String = String::new(), address::read_base_url;
+    "notify.unchecked_after", notify_unchecked_after: Duration = 2 * DAY, duration_reader(Duration::ZERO, 365 * DAY);
+    "notify.digest", notify_digest: DigestInterval = DigestInterval::Daily, value::read_keyword;
+    "notify.digest_at", notify_digest_at: Time = jiff::civil::time(8, 0, 0, 0), notify::read_clock_time;
+    "notify.digest_always", notify_digest_always: bool = false, value::read_bool;
+    "blockers.users", blockers_users: LoggedInUsersPolicy = LoggedInUsersPolicy::Warn, value::read_keyword;
+    "blockers.notice", blockers_notice: Duration = secs(60), duration_reader(Duration::ZERO, HOUR);
     "blockers.units", blockers_units: Vec<String> =
         vec!["apt-daily.service".to_owned(), "apt-daily-upgrade.service".to_owned()],
-        texts(value::unit_pattern);
-    "blockers.battery", blockers_battery: Battery = Battery::Ignore, value::choice;
-    "blockers.alerts_url", blockers_alerts_url: String = String::new(), address::base_url;
+        string_list_reader(value::check_unit_glob);
+    "blockers.battery", blockers_battery: BatteryPolicy = BatteryPolicy::Ignore, value::read_keyword;
+    "blockers.alerts_url", blockers_alerts_url: String = String::new(), address::read_base_url;
     "blockers.alerts_ignore", blockers_alerts_ignore: Vec<String> = Vec::new(),
-        texts(value::pattern);
-    "blockers.alerts_ca_file", blockers_alerts_ca_file: Option<PathBuf> = None, value::file;
-    "blockers.alerts_token_file", blockers_alerts_token_file: Option<PathBuf> = None, value::file;
-    "drain.wait", drain_wait: Duration = secs(5), between(Duration::ZERO, HOUR);
-    "balancer.address", balancer_address: Option<String> = None, address::host;
-    "hooks.timeout", hooks_timeout: Duration = secs(5 * 60), between(secs(1), DAY);
-    "hooks.timeouts", hooks_timeouts: Vec<String> = Vec::new(), texts(value::hook_timeout);
-    "hooks.advisory", hooks_advisory: Vec<String> = Vec::new(), texts(value::hook);
-    "reboot.fast", reboot_fast: Fast = Fast::Never, value::choice;
-    "reboot.timeout", reboot_timeout: Duration = secs(10 * 60), between(secs(10), DAY);
-    "verify.grace", verify_grace: Duration = secs(60), between(Duration::ZERO, HOUR);
-    "verify.settle", verify_settle: Duration = secs(30), between(Duration::ZERO, HOUR);
-    "verify.timeout", verify_timeout: Duration = secs(10 * 60), between(secs(1), DAY);
-    "verify.check_timeout", verify_check_timeout: Duration = secs(30), between(secs(1), secs(120));
-    "verify.foreign_checks", verify_foreign_checks: bool = true, value::flag;
-    "verify.boot_complete", verify_boot_complete: BootComplete = BootComplete::Ignore,
-        value::choice;
-    "schedule.spread", schedule_spread: Duration = Duration::ZERO, between(Duration::ZERO, 7 * DAY);
+        string_list_reader(value::check_name_glob);
+    "blockers.alerts_ca_file", blockers_alerts_ca_file: Option<PathBuf> = None, value::read_optional_path;
+    "blockers.alerts_token_file", blockers_alerts_token_file: Option<PathBuf> = None, value::read_optional_path;
+    "drain.wait", drain_wait: Duration = secs(5), duration_reader(Duration::ZERO, HOUR);
+    "balancer.address", balancer_address: Option<String> = None, address::read_host;
+    "hooks.timeout", hooks_timeout: Duration = secs(5 * 60), duration_reader(secs(1), DAY);
+    "hooks.timeouts", hooks_timeouts: Vec<String> = Vec::new(), string_list_reader(value::check_hook_timeout);
+    "hooks.advisory", hooks_advisory: Vec<String> = Vec::new(), string_list_reader(value::check_hook_glob);
+    "reboot.fast", reboot_fast: FastRebootMode = FastRebootMode::Never, value::read_keyword;
+    "reboot.timeout", reboot_timeout: Duration = secs(10 * 60), duration_reader(secs(10), DAY);
+    "verify.grace", verify_grace: Duration = secs(60), duration_reader(Duration::ZERO, HOUR);
+    "verify.settle", verify_settle: Duration = secs(30), duration_reader(Duration::ZERO, HOUR);
+    "verify.timeout", verify_timeout: Duration = secs(10 * 60), duration_reader(secs(1), DAY);
+    "verify.check_timeout", verify_check_timeout: Duration = secs(30), duration_reader(secs(1), secs(120));
+    "verify.foreign_checks", verify_foreign_checks: bool = true, value::read_bool;
+    "verify.boot_complete", verify_boot_complete: BootCompletePolicy = BootCompletePolicy::Ignore,
+        value::read_keyword;
+    "schedule.spread", schedule_spread: Duration = Duration::ZERO, duration_reader(Duration::ZERO, 7 * DAY);
     "schedule.min_remaining", schedule_min_remaining: Duration = secs(15 * 60),
-        between(Duration::ZERO, 7 * DAY);
-    "packages.origins", packages_origins: Origins = Origins::Distribution, value::origins;
-    "packages.allow", packages_allow: Vec<String> = Vec::new(), texts(value::package);
-    "packages.deny", packages_deny: Vec<String> = Vec::new(), texts(value::package);
-    "packages.new_dependencies", packages_new_dependencies: NewDependencies =
-        NewDependencies::Allow, value::choice;
-    "packages.removals", packages_removals: Removals = Removals::Refuse, value::choice;
-    "packages.phased", packages_phased: Phased = Phased::Respect, value::choice;
-    "packages.apply", packages_apply: ApplyMode = ApplyMode::Online, value::choice;
-    "packages.on_failure", packages_on_failure: OnFailure = OnFailure::RollBack, value::choice;
-    "packages.without_way_back", packages_without_way_back: WithoutWayBack = WithoutWayBack::Allow,
-        value::choice;
-    "packages.old_kernels", packages_old_kernels: OldKernels = OldKernels::Remove, value::choice;
-    "packages.snapshot", packages_snapshot: Snapshot = Snapshot::Off, value::choice;
-    "packages.keep_rollback", packages_keep_rollback: Duration = 3 * DAY, between(Duration::ZERO, 90 * DAY);
-    "packages.lock_wait", packages_lock_wait: Duration = secs(5 * 60), between(Duration::ZERO, HOUR);
-    "packages.stalled_after", packages_stalled_after: Duration = secs(10 * 60), between(secs(1), DAY);
-    "canary.publish", canary_publish: bool = false, value::flag;
-    "canary.follow", canary_follow: Option<String> = None, value::follow;
-    "canary.soak", canary_soak: Duration = DAY, between(Duration::ZERO, 90 * DAY);
-    "services.restart", services_restart: Mode = Mode::Auto, value::choice;
-    "services.never", services_never: Vec<String> = Vec::new(), texts(value::unit_pattern);
-    "services.by_reboot", services_by_reboot: Vec<String> = Vec::new(), texts(value::unit_pattern);
-    "workloads.ignore", workloads_ignore: Vec<String> = Vec::new(), texts(value::pattern);
-    "workloads.resurrected", workloads_resurrected: Resurrected = Resurrected::Report,
-        value::choice;
-    "workloads.users", workloads_users: Vec<String> = Vec::new(), texts(value::account);
+        duration_reader(Duration::ZERO, 7 * DAY);
+    "packages.origins", packages_origins: Origins = Origins::Distribution, value::read_origins;
+    "packages.allow", packages_allow: Vec<String> = Vec::new(), string_list_reader(value::check_package_glob);
+    "packages.deny", packages_deny: Vec<String> = Vec::new(), string_list_reader(value::check_package_glob);
+    "packages.new_dependencies", packages_new_dependencies: NewDependencyPolicy =
+        NewDependencyPolicy::Allow, value::read_keyword;
+    "packages.removals", packages_removals: RemovalPolicy = RemovalPolicy::Refuse, value::read_keyword;
+    "packages.phased", packages_phased: PhasedUpdatePolicy = PhasedUpdatePolicy::Respect, value::read_keyword;
+    "packages.apply", packages_apply: ApplyMode = ApplyMode::Online, value::read_keyword;
+    "packages.on_failure", packages_on_failure: OnFailure = OnFailure::RollBack, value::read_keyword;
+    "packages.without_way_back", packages_without_way_back: NoRollbackPolicy = NoRollbackPolicy::Allow,
+        value::read_keyword;
+    "packages.old_kernels", packages_old_kernels: OldKernelPolicy = OldKernelPolicy::Remove, value::read_keyword;
+    "packages.snapshot", packages_snapshot: SnapshotBackend = SnapshotBackend::Off, value::read_keyword;
+    "packages.keep_rollback", packages_keep_rollback: Duration = 3 * DAY, duration_reader(Duration::ZERO, 90 * DAY);
+    "packages.lock_wait", packages_lock_wait: Duration = secs(5 * 60), duration_reader(Duration::ZERO, HOUR);
+    "packages.stalled_after", packages_stalled_after: Duration = secs(10 * 60), duration_reader(secs(1), DAY);
+    "canary.publish", canary_publish: bool = false, value::read_bool;
+    "canary.follow", canary_follow: Option<String> = None, value::read_canary_group;
+    "canary.soak", canary_soak: Duration = DAY, duration_reader(Duration::ZERO, 90 * DAY);
+    "services.restart", services_restart: StaleRestartMode = StaleRestartMode::Auto, value::read_keyword;
+    "services.never", services_never: Vec<String> = Vec::new(), string_list_reader(value::check_unit_glob);
+    "services.by_reboot", services_by_reboot: Vec<String> = Vec::new(), string_list_reader(value::check_unit_glob);
+    "workloads.ignore", workloads_ignore: Vec<String> = Vec::new(), string_list_reader(value::check_name_glob);
+    "workloads.resurrected", workloads_resurrected: ResurrectedPolicy = ResurrectedPolicy::Report,
+        value::read_keyword;
+    "workloads.users", workloads_users: Vec<String> = Vec::new(), string_list_reader(value::check_user_glob);
     "workloads.start_anyway", workloads_start_anyway: Vec<String> = Vec::new(),
-        texts(value::pattern);
-    "containers.pull", containers_pull: Vec<String> = Vec::new(), texts(value::image);
-    "containers.update", containers_update: Vec<String> = Vec::new(), texts(value::image);
-    "slots.deadline", slots_deadline: Duration = secs(10 * 60), between(secs(30), HOUR);
-    "slots.carry", slots_carry: Vec<String> = image_slots::carry(), texts(image_slots::carried);
-    "slots.share", slots_share: Vec<String> = image_slots::share(), texts(image_slots::shared);
+        string_list_reader(value::check_name_glob);
+    "containers.pull", containers_pull: Vec<String> = Vec::new(), string_list_reader(value::check_image_glob);
+    "containers.update", containers_update: Vec<String> = Vec::new(), string_list_reader(value::check_image_glob);
+    "slots.deadline", slots_deadline: Duration = secs(10 * 60), duration_reader(secs(30), HOUR);
+    "slots.carry", slots_carry: Vec<String> = image_slots::default_carried_paths(), string_list_reader(image_slots::check_carried_path);
+    "slots.share", slots_share: Vec<String> = image_slots::default_shared_dirs(), string_list_reader(image_slots::check_shared_dir);
 }
 
 /// Returns all configuration keys, in the order of the manual. Keys of list entries start with
@@ -232,60 +233,60 @@ pub fn known_keys() -> impl Iterator<Item = &'static str> {
 impl MergedConfig {
     /// Returns every key with its value and origin. An empty list yields a single item, such as
     /// `window = []`.
-    pub(super) fn effective(&self) -> Vec<Effective> {
+    pub(super) fn effective_values(&self) -> Vec<EffectiveValue> {
         let mut keys = self.plain_keys();
         for (index, window) in self.windows.value.iter().enumerate() {
-            keys.extend(window.effective(&format!("window[{index}]")));
+            keys.extend(window.effective_values(&format!("window[{index}]")));
         }
         if self.windows.value.is_empty() {
-            keys.push(none("window", &self.windows.origin));
+            keys.push(empty_list_value("window", &self.windows.origin));
         }
         for (index, freeze) in self.freezes.value.iter().enumerate() {
-            keys.extend(freeze.effective(&format!("freeze[{index}]")));
+            keys.extend(freeze.effective_values(&format!("freeze[{index}]")));
         }
         if self.freezes.value.is_empty() {
-            keys.push(none("freeze", &self.freezes.origin));
+            keys.push(empty_list_value("freeze", &self.freezes.origin));
         }
         for (index, probe) in self.probes.value.iter().enumerate() {
-            keys.extend(probe.effective(&format!("probe[{index}]")));
+            keys.extend(probe.effective_values(&format!("probe[{index}]")));
         }
         if self.probes.value.is_empty() {
-            keys.push(none("probe", &self.probes.origin));
+            keys.push(empty_list_value("probe", &self.probes.origin));
         }
         keys
     }
 }
 
-fn none(key: &str, origin: &Origin) -> Effective {
-    Effective { key: key.to_owned(), value: Value::Array(Vec::new()), origin: origin.clone() }
+fn empty_list_value(key: &str, origin: &Origin) -> EffectiveValue {
+    EffectiveValue { key: key.to_owned(), value: Value::Array(Vec::new()), origin: origin.clone() }
 }
 
-fn replace<T>(
+fn override_value<T>(
     key: &'static str,
-    weaker: &mut Located<T>,
-    stronger: Option<Located<T>>,
-) -> Option<Replaced> {
-    let before = std::mem::replace(weaker, stronger?);
-    let (Origin::File(by), Origin::File(place)) = (&weaker.origin, before.origin) else {
+    current: &mut Located<T>,
+    new_value: Option<Located<T>>,
+) -> Option<OverriddenKey> {
+    let before = std::mem::replace(current, new_value?);
+    let (Origin::File(by), Origin::File(place)) = (&current.origin, before.origin) else {
         return None;
     };
-    Some(Replaced { key, place, by: by.clone() })
+    Some(OverriddenKey { key, location: place, overridden_by: by.clone() })
 }
 
 /// A key whose value in one file is overridden by a file of higher precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replaced {
+pub struct OverriddenKey {
     /// The dotted key, or the name of a list such as `window`.
     pub key: &'static str,
     /// The location of the overridden value.
-    pub place: Place,
+    pub location: FileLocation,
     /// The location of the overriding value, which a later file may override in turn.
-    pub by: Place,
+    pub overridden_by: FileLocation,
 }
 
-impl fmt::Display for Replaced {
+impl fmt::Display for OverriddenKey {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { key, place, by } = self;
+        let Self { key, location: place, overridden_by: by } = self;
         let (file, other) = (place.file.display(), by.file.display());
         write!(out, "{file}:{}: {key} is overridden by {other}:{}", place.line, by.line)
     }

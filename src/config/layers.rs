@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use super::error::{ConfigError, Kind};
+use super::error::{ConfigError, ConfigErrorKind};
 
 /// The sources of configuration values, lowest precedence first. Drop-ins (`*.toml` in a `conf.d`)
 /// are sorted by file name across the three directories. If several drop-ins have the same name,
@@ -25,10 +25,10 @@ pub const PRECEDENCE: [&str; 6] = [
 ];
 
 /// The file that the package ships, relative to the root. It lists each key with its default.
-pub(super) const BUILT_IN: &str = "usr/lib/lockkeeper/lockkeeper.toml";
+pub(super) const SHIPPED_DEFAULTS_PATH: &str = "usr/lib/lockkeeper/lockkeeper.toml";
 
 /// Configuration files larger than this many bytes are rejected.
-const LARGEST_FILE: u64 = 1 << 20;
+const MAX_FILE_SIZE: u64 = 1 << 20;
 
 /// The path and content of one configuration file.
 pub(super) struct Layer {
@@ -38,14 +38,14 @@ pub(super) struct Layer {
 
 /// Reads all configuration files under `root`, lowest precedence first. An unreadable file is an
 /// error, but a missing file is not.
-pub(super) fn read(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<Layer> {
-    let paths: Vec<PathBuf> = main(root).chain(drop_ins(root, errors)).collect();
-    paths.iter().filter_map(|path| read_one(path, errors)).collect()
+pub(super) fn read_layers(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<Layer> {
+    let paths: Vec<PathBuf> = main_files(root).chain(find_drop_ins(root, errors)).collect();
+    paths.iter().filter_map(|path| read_layer(path, errors)).collect()
 }
 
 /// Like [`read_layers`], but as if `/etc/lockkeeper/conf.d` also held a drop-in called `name` with
 /// the content `text`.
-pub(super) fn read_with(
+pub(super) fn read_layers_with_drop_in(
     root: &Path,
     name: &str,
     text: &str,
@@ -53,36 +53,36 @@ pub(super) fn read_with(
 ) -> Vec<Layer> {
     let path = root.join("etc/lockkeeper/conf.d").join(name);
     let file_name = |path: &Path| path.file_name().map(OsStr::to_owned);
-    let mut drop_ins = drop_ins(root, errors);
+    let mut drop_ins = find_drop_ins(root, errors);
     drop_ins.retain(|other| file_name(other) != file_name(&path));
     drop_ins.push(path.clone());
     drop_ins.sort_by_key(|path| file_name(path));
-    let paths: Vec<PathBuf> = main(root).chain(drop_ins).collect();
-    let layer = |one: &PathBuf| {
-        if *one == path {
+    let paths: Vec<PathBuf> = main_files(root).chain(drop_ins).collect();
+    let layer = |layer_path: &PathBuf| {
+        if *layer_path == path {
             return Some(Layer { path: Arc::from(path.as_path()), text: text.to_owned() });
         }
-        read_one(one, errors)
+        read_layer(layer_path, errors)
     };
     paths.iter().filter_map(layer).collect()
 }
 
 /// Returns the existing configuration files other than drop-ins, lowest precedence first.
-fn main(root: &Path) -> impl Iterator<Item = PathBuf> {
-    let main = [BUILT_IN, "etc/lockkeeper/lockkeeper.toml"];
+fn main_files(root: &Path) -> impl Iterator<Item = PathBuf> {
+    let main = [SHIPPED_DEFAULTS_PATH, "etc/lockkeeper/lockkeeper.toml"];
     main.map(|path| root.join(path)).into_iter().filter(|path| {
         // Keep dangling symlinks, so that reading them reports an error.
-        fs::symlink_metadata(path).map_or_else(|error| !missing(&error), |_| true)
+        fs::symlink_metadata(path).map_or_else(|error| !is_not_found(&error), |_| true)
     })
 }
 
 /// Reads one configuration file. A missing file is an error.
-pub(super) fn read_one(path: &Path, errors: &mut Vec<ConfigError>) -> Option<Layer> {
+pub(super) fn read_layer(path: &Path, errors: &mut Vec<ConfigError>) -> Option<Layer> {
     let layer = Layer { path: Arc::from(path), text: String::new() };
     match read_text(path) {
         Ok(text) => Some(Layer { text, ..layer }),
         Err(problem) => {
-            errors.push(unreadable(&layer.path, &problem));
+            errors.push(unreadable_error(&layer.path, &problem));
             None
         }
     }
@@ -91,19 +91,19 @@ pub(super) fn read_one(path: &Path, errors: &mut Vec<ConfigError>) -> Option<Lay
 /// Returns the drop-ins sorted by file name, taking each name from the directory with the highest
 /// precedence. Masking with an empty file or a symlink to `/dev/null` therefore needs no special
 /// case.
-fn drop_ins(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<PathBuf> {
+fn find_drop_ins(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<PathBuf> {
     let mut by_name = BTreeMap::new();
     for directory in ["usr/lib/lockkeeper/conf.d", "etc/lockkeeper/conf.d", "run/lockkeeper/conf.d"]
     {
         let directory = root.join(directory);
-        match names(&directory) {
+        match list_drop_in_names(&directory) {
             Ok(names) => by_name.extend(names.into_iter().map(|name| {
                 let path = directory.join(&name);
                 (name, path)
             })),
-            Err(error) if missing(&error) => {}
+            Err(error) if is_not_found(&error) => {}
             Err(error) => {
-                errors.push(unreadable(&Arc::from(directory.as_path()), &error.to_string()));
+                errors.push(unreadable_error(&Arc::from(directory.as_path()), &error.to_string()));
             }
         }
     }
@@ -112,7 +112,7 @@ fn drop_ins(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<PathBuf> {
 
 /// Lists the `*.toml` files in a directory, which skips editor backups. Hidden files are skipped
 /// too.
-fn names(directory: &Path) -> io::Result<Vec<OsString>> {
+fn list_drop_in_names(directory: &Path) -> io::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
@@ -126,35 +126,37 @@ fn names(directory: &Path) -> io::Result<Vec<OsString>> {
 
 fn read_text(path: &Path) -> Result<String, String> {
     // Check the file type first: opening a FIFO would block, and reading a device may never end.
-    let found = fs::metadata(path).map_err(|error| error.to_string())?;
-    let kind = found.file_type();
+    let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
+    let kind = metadata.file_type();
     if kind.is_char_device()
-        && found.rdev() == fs::metadata("/dev/null").map_or(0, |null| null.rdev())
+        && metadata.rdev() == fs::metadata("/dev/null").map_or(0, |null| null.rdev())
     {
         return Ok(String::new());
     }
     if !kind.is_file() {
-        let what = if kind.is_dir() { "a directory" } else { "not a regular file" };
-        return Err(format!("it is {what}"));
+        let description = if kind.is_dir() { "a directory" } else { "not a regular file" };
+        return Err(format!("it is {description}"));
     }
-    if found.len() > LARGEST_FILE {
-        return Err(format!("it is larger than {LARGEST_FILE} bytes"));
+    if metadata.len() > MAX_FILE_SIZE {
+        return Err(format!("it is larger than {MAX_FILE_SIZE} bytes"));
     }
-    decoded(&fs::read(path).map_err(|error| error.to_string())?)
+    decode_text(&fs::read(path).map_err(|error| error.to_string())?)
 }
 
 /// Decodes a file as UTF-8 or, after a UTF-16 byte order mark, as UTF-16. Strips a UTF-8 byte order
 /// mark. Lines that contain only a comment may be in any encoding.
-fn decoded(bytes: &[u8]) -> Result<String, String> {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+fn decode_text(bytes: &[u8]) -> Result<String, String> {
+    let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks::<2>();
         let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
         let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-        text.ok_or_else(|| "it has a UTF-16 byte order mark but is not valid UTF-16: save it as UTF-8".to_owned())
+        text.ok_or_else(|| {
+            "it has a UTF-16 byte order mark but is not valid UTF-16: save it as UTF-8".to_owned()
+        })
     };
     match bytes {
-        [0xff, 0xfe, rest @ ..] => return wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => return wide(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => return decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => return decode_utf16(rest, u16::from_be_bytes),
         _ => {}
     }
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
@@ -165,22 +167,27 @@ fn decoded(bytes: &[u8]) -> Result<String, String> {
             Err(_) if line.trim_ascii_start().starts_with(b"#") => {
                 text.push_str(&String::from_utf8_lossy(line));
             }
-            Err(_) => return Err(format!("line {} is not valid UTF-8: save the file as UTF-8", number + 1)),
+            Err(_) => {
+                return Err(format!(
+                    "line {} is not valid UTF-8: save the file as UTF-8",
+                    number + 1
+                ));
+            }
         }
     }
     Ok(text)
 }
 
-fn missing(error: &io::Error) -> bool {
+fn is_not_found(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-fn unreadable(path: &Arc<Path>, problem: &str) -> ConfigError {
+fn unreadable_error(path: &Arc<Path>, problem: &str) -> ConfigError {
     ConfigError {
         file: path.clone(),
-        place: None,
+        location: None,
         key: String::new(),
-        kind: Kind::Unreadable,
+        kind: ConfigErrorKind::Unreadable,
         problem: format!("cannot be read: {problem}"),
         help: None,
     }

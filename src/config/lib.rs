@@ -38,101 +38,105 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::show::Effective;
-pub use error::{ConfigError, ConfigErrors, EXIT_CODE, Kind};
+pub use self::show::EffectiveValue;
+pub use error::{ConfigError, ConfigErrorKind, ConfigErrors, INVALID_CONFIG_EXIT_CODE};
 pub use keys::known_keys;
 pub use layers::PRECEDENCE;
-pub use origin::{Origin, Place};
+pub use origin::{FileLocation, Origin};
 use settings::Settings;
 pub use zones::{SystemZone, system_zone};
 
-pub use keys::Replaced;
+pub use keys::OverriddenKey;
 
 use keys::MergedConfig;
 use layers::Layer;
-use zones::Zones;
+use zones::ZoneResolver;
 
 /// A valid configuration, with the origin of each value.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     pub settings: Settings,
     /// Every key with its effective value and origin, in the order of the manual.
-    pub keys: Vec<Effective>,
+    pub keys: Vec<EffectiveValue>,
     /// The files that were read, lowest precedence first. Excludes masked and missing files.
     pub files: Vec<PathBuf>,
     /// Keys that one file sets and a file of higher precedence overrides.
-    pub replaced: Vec<Replaced>,
+    pub overridden: Vec<OverriddenKey>,
     /// The contents of the files that were read, for evaluating them again later.
-    pub sources: Sources,
+    pub sources: ConfigSources,
 }
 
 /// The path and content of each configuration file as it was read, lowest precedence first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sources(Vec<(String, String)>);
+pub struct ConfigSources(Vec<(String, String)>);
 
-impl Sources {
+impl ConfigSources {
     /// Evaluates the saved file contents again, using the current time zone of the machine at
     /// `root`. Does not read any configuration file.
-    pub fn evaluate(&self, root: &Path) -> Result<Loaded, ConfigErrors> {
+    pub fn evaluate(&self, root: &Path) -> Result<LoadedConfig, ConfigErrors> {
         let layer = |(path, text): &(String, String)| Layer {
             path: Path::new(path).into(),
             text: text.clone(),
         };
         let layers: Vec<Layer> = self.0.iter().map(layer).collect();
-        assemble(&layers, &Zones::new(root), Vec::new())
+        merge_and_validate(&layers, &ZoneResolver::new(root), Vec::new())
     }
 }
 
 /// Loads the configuration of the machine whose root directory is `root` (`/`, except in tests).
 /// Missing files are not an error.
-pub fn load(root: &Path) -> Result<Loaded, ConfigErrors> {
+pub fn load(root: &Path) -> Result<LoadedConfig, ConfigErrors> {
     let mut errors = Vec::new();
-    let layers = layers::read(root, &mut errors);
-    assemble(&layers, &Zones::new(root), errors)
+    let layers = layers::read_layers(root, &mut errors);
+    merge_and_validate(&layers, &ZoneResolver::new(root), errors)
 }
 
 /// Loads a single file on top of the defaults, ignoring all other configuration files. The file
 /// must exist.
-pub fn load_file(path: &Path) -> Result<Loaded, ConfigErrors> {
+pub fn load_file(path: &Path) -> Result<LoadedConfig, ConfigErrors> {
     let mut errors = Vec::new();
-    let layers: Vec<Layer> = layers::read_one(path, &mut errors).into_iter().collect();
-    assemble(&layers, &Zones::new(Path::new("/")), errors)
+    let layers: Vec<Layer> = layers::read_layer(path, &mut errors).into_iter().collect();
+    merge_and_validate(&layers, &ZoneResolver::new(Path::new("/")), errors)
 }
 
 /// Loads the configuration under `root` as if `/etc/lockkeeper/conf.d` also held a drop-in called
 /// `name` with the content `text`.
-pub fn load_with(root: &Path, name: &str, text: &str) -> Result<Loaded, ConfigErrors> {
+pub fn load_with_drop_in(
+    root: &Path,
+    name: &str,
+    text: &str,
+) -> Result<LoadedConfig, ConfigErrors> {
     let mut errors = Vec::new();
-    let layers = layers::read_with(root, name, text, &mut errors);
-    assemble(&layers, &Zones::new(root), errors)
+    let layers = layers::read_layers_with_drop_in(root, name, text, &mut errors);
+    merge_and_validate(&layers, &ZoneResolver::new(root), errors)
 }
 
-fn assemble(
+fn merge_and_validate(
     layers: &[Layer],
-    zones: &Zones,
+    zones: &ZoneResolver,
     mut errors: Vec<ConfigError>,
-) -> Result<Loaded, ConfigErrors> {
-    let (mut merged, mut replaced) = (MergedConfig::built_in(), Vec::new());
+) -> Result<LoadedConfig, ConfigErrors> {
+    let (mut merged, mut overridden) = (MergedConfig::built_in(), Vec::new());
     for layer in layers {
-        let (fragment, found) = fragment::read(&layer.path, &layer.text, zones);
-        errors.extend(found);
-        merged.overlay(fragment, &mut replaced);
+        let (fragment, layer_errors) = fragment::parse_fragment(&layer.path, &layer.text, zones);
+        errors.extend(layer_errors);
+        merged.overlay(fragment, &mut overridden);
     }
     let files: Vec<&Path> = layers.iter().map(|layer| &*layer.path).collect();
-    errors.extend(validate::check(&merged, &files));
+    errors.extend(validate::find_conflicts(&merged, &files));
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
     // The shipped file only repeats the defaults, so overriding it is not worth reporting.
-    replaced.retain(|key| !key.location.file.ends_with(layers::BUILT_IN));
-    let keys = merged.effective();
+    overridden.retain(|key| !key.location.file.ends_with(layers::SHIPPED_DEFAULTS_PATH));
+    let keys = merged.effective_values();
     let files = files.into_iter().map(Path::to_owned).collect();
     let source = |layer: &Layer| (layer.path.to_string_lossy().into_owned(), layer.text.clone());
-    let sources = Sources(layers.iter().map(source).collect());
-    Ok(Loaded { settings: merged.into_settings(), keys, files, replaced, sources })
+    let sources = ConfigSources(layers.iter().map(source).collect());
+    Ok(LoadedConfig { settings: merged.into_settings(), keys, files, overridden, sources })
 }
 
-impl Loaded {
+impl LoadedConfig {
     /// Returns the origin of the value of `key`, or `None` for an unknown key.
     #[must_use]
     pub fn origin(&self, key: &str) -> Option<&Origin> {

@@ -7,19 +7,19 @@ use jiff::civil::Time;
 pub use super::choices::WebhookFormat;
 use lockkeeper_core::fleet::messages::{
     mail::is_address,
-    outbox::{Way, Wishes},
+    outbox::{NotificationPolicy, NotifyTransport},
     webhook,
 };
 
 use super::{
-    reader::{Node, Reader},
+    reader::{Reader, TomlNode},
     times,
-    value::{Complaint, parsed},
+    value::{ValueProblem, read_parsed},
 };
 
 /// `[notify]`: which notifications are sent, and where to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Notify {
+pub struct NotifySettings {
     /// A file with the webhook's URL, which is a secret.
     pub webhook_url_file: Option<PathBuf>,
     /// Selects the built-in template for the webhook's body.
@@ -39,19 +39,19 @@ pub struct Notify {
     /// A link that is appended to each notification; may be empty.
     pub page_url: String,
     /// When to send digests, and when to report a machine that has had no successful update check.
-    pub wishes: Wishes,
+    pub policy: NotificationPolicy,
 }
 
-impl Notify {
+impl NotifySettings {
     /// Returns the notification transports (webhook, mail, ping) that are configured.
     #[must_use]
-    pub fn ways(&self) -> Vec<Way> {
+    pub fn transports(&self) -> Vec<NotifyTransport> {
         let all = [
-            (Way::Webhook, self.webhook_url_file.is_some()),
-            (Way::Mail, !self.mail_to.is_empty()),
-            (Way::Ping, self.ping_url_file.is_some()),
+            (NotifyTransport::Webhook, self.webhook_url_file.is_some()),
+            (NotifyTransport::Mail, !self.mail_to.is_empty()),
+            (NotifyTransport::Ping, self.ping_url_file.is_some()),
         ];
-        all.into_iter().filter_map(|(way, set)| set.then_some(way)).collect()
+        all.into_iter().filter_map(|(transport, set)| set.then_some(transport)).collect()
     }
 }
 
@@ -70,7 +70,7 @@ impl WebhookFormat {
     }
 }
 
-pub(super) fn address(text: &str) -> Result<(), Complaint> {
+pub(super) fn check_mail_address(text: &str) -> Result<(), ValueProblem> {
     if is_address(text) {
         return Ok(());
     }
@@ -79,12 +79,24 @@ pub(super) fn address(text: &str) -> Result<(), Complaint> {
 }
 
 /// Reads `notify.mail_from`. An empty string means unset.
-pub(super) fn sender(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
-    parsed(reader, key, node, |text| {
-        if text.is_empty() { Ok(String::new()) } else { address(text).map(|()| text.to_owned()) }
+pub(super) fn read_mail_from(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<String> {
+    read_parsed(reader, key, node, |text| {
+        if text.is_empty() {
+            Ok(String::new())
+        } else {
+            check_mail_address(text).map(|()| text.to_owned())
+        }
     })
 }
 
-pub(super) fn time(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Time> {
-    parsed(reader, key, node, times::clock_time)
+pub(super) fn read_clock_time(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Time> {
+    read_parsed(reader, key, node, times::parse_clock_time)
 }

@@ -4,7 +4,7 @@ use std::{fmt, path::Path, sync::Arc};
 
 /// A line and column in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct FileLocation {
     pub file: Arc<Path>,
     /// The line number, starting at 1.
     pub line: usize,
@@ -18,7 +18,7 @@ pub enum Origin {
     /// The built-in default: no file sets the key.
     BuiltIn,
     /// The value is set at this location in a configuration file.
-    File(Place),
+    File(FileLocation),
     /// The system time zone, used because no file sets one. The string describes how it was
     /// determined.
     SystemZone(String),
@@ -27,7 +27,7 @@ pub enum Origin {
 impl Origin {
     /// Returns the location of the value if it comes from a file.
     #[must_use]
-    pub fn place(&self) -> Option<&Place> {
+    pub fn location(&self) -> Option<&FileLocation> {
         match self {
             Self::File(place) => Some(place),
             Self::BuiltIn | Self::SystemZone(_) => None,
@@ -35,7 +35,7 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for FileLocation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}:{}:{}", self.file.display(), self.line, self.column)
     }
@@ -66,26 +66,26 @@ impl<T> Located<T> {
 }
 
 /// Turns byte offsets into lines and columns.
-pub(super) struct Lines<'a> {
+pub(super) struct LineLocator<'a> {
     file: Arc<Path>,
     text: &'a str,
 }
 
-impl<'a> Lines<'a> {
+impl<'a> LineLocator<'a> {
     pub(super) fn new(file: &Arc<Path>, text: &'a str) -> Self {
         Self { file: file.clone(), text }
     }
 
     /// Returns the line and column of a byte offset. Offsets past the end of the text map to the
     /// end.
-    pub(super) fn place(&self, offset: usize) -> Place {
+    pub(super) fn locate(&self, offset: usize) -> FileLocation {
         let mut offset = offset.min(self.text.len());
         while !self.text.is_char_boundary(offset) {
             offset -= 1;
         }
         let before = &self.text[..offset];
         let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
-        Place {
+        FileLocation {
             file: self.file.clone(),
             line: before.matches('\n').count() + 1,
             column: before[line_start..].chars().count() + 1,

@@ -7,33 +7,33 @@ use toml::de::{DeTable, DeValue};
 
 use super::{
     address,
-    entries::{needed, only_known, optional},
-    error::Kind,
+    entries::{check_known_keys, read_optional, read_required},
+    error::ConfigErrorKind,
     origin::Located,
-    reader::{Node, Reader},
-    show::{Effective, Show},
-    value::{self, Complaint, between, parsed, texts},
+    reader::{Reader, TomlNode},
+    show::{EffectiveValue, ToConfigValue},
+    value::{self, ValueProblem, duration_reader, read_parsed, string_list_reader},
 };
 
-const TIMEOUT: Duration = Duration::from_secs(5);
-const SHORTEST: Duration = Duration::from_millis(100);
-const LONGEST: Duration = Duration::from_secs(120);
+const DEFAULT_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const MIN_PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+const MAX_PROBE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The HTTP status codes that count as success if a probe does not set `status`.
-const GOOD: RangeInclusive<u16> = 200..=299;
+const DEFAULT_SUCCESS_STATUSES: RangeInclusive<u16> = 200..=299;
 
 /// `[[probe]]`: a check that the machine must pass to be healthy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Probe {
     /// The probe's unique name, matching `^[a-zA-Z0-9._-]+$`.
     pub name: String,
-    pub target: Target,
+    pub target: ProbeTarget,
     /// The probe fails if it takes longer than this (default 5s).
     pub timeout: Duration,
 }
 
 /// The URL, address or command that a health probe tests.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Target {
+pub enum ProbeTarget {
     /// `http`: succeeds if a GET request returns one of the expected status codes.
     Http {
         /// An `http://` or `https://` URL.
@@ -55,16 +55,16 @@ pub enum Target {
 pub(super) struct ProbeEntry {
     pub(super) name: Located<String>,
     http: Located<Option<String>>,
-    status: Located<Status>,
+    status: Located<HttpStatusRange>,
     ca_file: Located<Option<PathBuf>>,
     tcp: Located<Option<String>>,
     command: Located<Option<Vec<String>>>,
     timeout: Located<Duration>,
-    target: Target,
+    target: ProbeTarget,
 }
 
 #[derive(Clone)]
-struct Status(RangeInclusive<u16>);
+struct HttpStatusRange(RangeInclusive<u16>);
 
 impl ProbeEntry {
     pub(super) const KEYS: &[&str] = &[
@@ -77,20 +77,22 @@ impl ProbeEntry {
         "probe.timeout",
     ];
 
-    pub(super) fn effective(&self, prefix: &str) -> Vec<Effective> {
-        let mut keys = vec![Effective::of(&format!("{prefix}.name"), &self.name)];
+    pub(super) fn effective_values(&self, prefix: &str) -> Vec<EffectiveValue> {
+        let mut keys = vec![EffectiveValue::new(&format!("{prefix}.name"), &self.name)];
         match self.target {
-            Target::Http { .. } => keys.extend([
-                Effective::of(&format!("{prefix}.http"), &self.http),
-                Effective::of(&format!("{prefix}.status"), &self.status),
-                Effective::of(&format!("{prefix}.ca_file"), &self.ca_file),
+            ProbeTarget::Http { .. } => keys.extend([
+                EffectiveValue::new(&format!("{prefix}.http"), &self.http),
+                EffectiveValue::new(&format!("{prefix}.status"), &self.status),
+                EffectiveValue::new(&format!("{prefix}.ca_file"), &self.ca_file),
             ]),
-            Target::Tcp(_) => keys.push(Effective::of(&format!("{prefix}.tcp"), &self.tcp)),
-            Target::Command(_) => {
-                keys.push(Effective::of(&format!("{prefix}.command"), &self.command));
+            ProbeTarget::Tcp(_) => {
+                keys.push(EffectiveValue::new(&format!("{prefix}.tcp"), &self.tcp))
+            }
+            ProbeTarget::Command(_) => {
+                keys.push(EffectiveValue::new(&format!("{prefix}.command"), &self.command));
             }
         }
-        keys.push(Effective::of(&format!("{prefix}.timeout"), &self.timeout));
+        keys.push(EffectiveValue::new(&format!("{prefix}.timeout"), &self.timeout));
         keys
     }
 
@@ -100,79 +102,87 @@ impl ProbeEntry {
 }
 
 /// Reads one `[[probe]]` entry.
-pub(super) fn probe(
+pub(super) fn read_probe(
     reader: &mut Reader<'_>,
     key: &str,
-    node: &Node<'_>,
+    node: &TomlNode<'_>,
     table: &DeTable<'_>,
 ) -> Option<ProbeEntry> {
-    let good = only_known(reader, key, table, ProbeEntry::KEYS);
-    let name = needed(reader, key, node, table, "name", read_name);
-    let http = optional(reader, key, table, "http", read_url, |_| Located::built_in(None));
-    let status =
-        optional(reader, key, table, "status", read_status, |_| Located::built_in(Status(GOOD)));
-    let ca_file = optional(reader, key, table, "ca_file", value::file, |_| Located::built_in(None));
-    let tcp = optional(reader, key, table, "tcp", read_address, |_| Located::built_in(None));
-    let command =
-        optional(reader, key, table, "command", read_command, |_| Located::built_in(None));
-    let timeout = optional(reader, key, table, "timeout", between(SHORTEST, LONGEST), |_| {
-        Located::built_in(TIMEOUT)
+    let all_known = check_known_keys(reader, key, table, ProbeEntry::KEYS);
+    let name = read_required(reader, key, node, table, "name", read_name);
+    let http = read_optional(reader, key, table, "http", read_url, |_| Located::built_in(None));
+    let status = read_optional(reader, key, table, "status", read_status, |_| {
+        Located::built_in(HttpStatusRange(DEFAULT_SUCCESS_STATUSES))
     });
+    let ca_file = read_optional(reader, key, table, "ca_file", value::read_optional_path, |_| {
+        Located::built_in(None)
+    });
+    let tcp = read_optional(reader, key, table, "tcp", read_address, |_| Located::built_in(None));
+    let command =
+        read_optional(reader, key, table, "command", read_command, |_| Located::built_in(None));
+    let timeout = read_optional(
+        reader,
+        key,
+        table,
+        "timeout",
+        duration_reader(MIN_PROBE_TIMEOUT, MAX_PROBE_TIMEOUT),
+        |_| Located::built_in(DEFAULT_PROBE_TIMEOUT),
+    );
     let (name, http, status) = (name?, http?, status?);
     let (ca_file, tcp, command, timeout) = (ca_file?, tcp?, command?, timeout?);
-    if !good {
+    if !all_known {
         return None;
     }
-    let target = target(reader, key, node, &http, &status, &ca_file, &tcp, &command)?;
+    let target = build_target(reader, key, node, &http, &status, &ca_file, &tcp, &command)?;
     Some(ProbeEntry { name, http, status, ca_file, tcp, command, timeout, target })
 }
 
 /// Builds a probe's target. Reports an error unless exactly one of `http`, `tcp` and `command` is
 /// set and the other keys apply to it.
 #[expect(clippy::too_many_arguments, reason = "one argument per key of the entry")]
-fn target(
+fn build_target(
     reader: &mut Reader<'_>,
     key: &str,
-    node: &Node<'_>,
+    node: &TomlNode<'_>,
     http: &Located<Option<String>>,
-    status: &Located<Status>,
+    status: &Located<HttpStatusRange>,
     ca_file: &Located<Option<PathBuf>>,
     tcp: &Located<Option<String>>,
     command: &Located<Option<Vec<String>>>,
-) -> Option<Target> {
-    let mut complain = |word: &str, problem: &str, help: &str| {
-        let key = if word.is_empty() { key.to_owned() } else { format!("{key}.{word}") };
-        reader.complain(Kind::Conflict, &key, node, problem, help.to_owned());
+) -> Option<ProbeTarget> {
+    let mut report = |subkey: &str, problem: &str, help: &str| {
+        let key = if subkey.is_empty() { key.to_owned() } else { format!("{key}.{subkey}") };
+        reader.report_error(ConfigErrorKind::Conflict, &key, node, problem, help.to_owned());
     };
     let target = match (&http.value, &tcp.value, &command.value) {
-        (Some(url), None, None) => Target::Http {
+        (Some(url), None, None) => ProbeTarget::Http {
             url: url.clone(),
             status: status.value.0.clone(),
             ca_file: ca_file.value.clone(),
         },
-        (None, Some(address), None) => Target::Tcp(address.clone()),
-        (None, None, Some(argv)) => Target::Command(argv.clone()),
+        (None, Some(address), None) => ProbeTarget::Tcp(address.clone()),
+        (None, None, Some(argv)) => ProbeTarget::Command(argv.clone()),
         _ => {
-            complain("", "needs exactly one target", "set one of http, tcp and command");
+            report("", "needs exactly one target", "set one of http, tcp and command");
             return None;
         }
     };
     let url = http.value.as_deref().unwrap_or_default();
-    if url.is_empty() && status.origin.place().is_some() {
-        complain("status", "has no effect without http", "remove this key");
+    if url.is_empty() && status.origin.location().is_some() {
+        report("status", "has no effect without http", "remove this key");
         return None;
     }
     if ca_file.value.is_some() && !url.starts_with("https://") {
-        complain("ca_file", "has no effect without https", "use an https:// URL, or remove this key");
+        report("ca_file", "has no effect without https", "use an https:// URL, or remove this key");
         return None;
     }
     Some(target)
 }
 
-fn read_name(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
-    parsed(reader, key, node, |text| {
-        let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        if !text.is_empty() && text.len() <= 64 && text.bytes().all(good) {
+fn read_name(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<String> {
+    read_parsed(reader, key, node, |text| {
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if !text.is_empty() && text.len() <= 64 && text.bytes().all(is_name_byte) {
             return Ok(text.to_owned());
         }
         let help = "use at most 64 letters, digits, \".\", \"_\" and \"-\"".to_owned();
@@ -181,15 +191,15 @@ fn read_name(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Stri
 }
 
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-fn read_url(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<String>> {
-    parsed(reader, key, node, |text| {
-        let good = |url: &url::Url| {
+fn read_url(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<Option<String>> {
+    read_parsed(reader, key, node, |text| {
+        let is_valid = |url: &url::Url| {
             ["http", "https"].contains(&url.scheme())
                 && url.username().is_empty()
                 && url.password().is_none()
                 && url.fragment().is_none()
         };
-        if text.contains("://") && url::Url::parse(text).is_ok_and(|url| good(&url)) {
+        if text.contains("://") && url::Url::parse(text).is_ok_and(|url| is_valid(&url)) {
             return Ok(Some(text.to_owned()));
         }
         let help = "write a URL such as \"http://127.0.0.1:8080/healthz\"".to_owned();
@@ -198,14 +208,14 @@ fn read_url(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Optio
 }
 
 /// Reads a probe's `status`: one code such as `200`, or a range such as `"200-399"`.
-fn read_status(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Status> {
+fn read_status(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<HttpStatusRange> {
     if let DeValue::Integer(_) = node.get_ref() {
-        let status = value::count(100, 599)(reader, key, node)?;
+        let status = value::integer_reader(100, 599)(reader, key, node)?;
         let status = u16::try_from(status).ok()?;
-        return Some(Status(status..=status));
+        return Some(HttpStatusRange(status..=status));
     }
-    parsed(reader, key, node, |text| {
-        let bad = || -> Complaint {
+    read_parsed(reader, key, node, |text| {
+        let bad = || -> ValueProblem {
             let help = "write a status such as 204, or a range such as \"200-399\"".to_owned();
             (format!("{text:?} is not an HTTP status or range"), Some(help))
         };
@@ -216,14 +226,14 @@ fn read_status(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<St
         };
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let range = number(first.trim())?..=number(last.trim())?;
-        if range.is_empty() { Err(bad()) } else { Ok(Status(range)) }
+        if range.is_empty() { Err(bad()) } else { Ok(HttpStatusRange(range)) }
     })
 }
 
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-fn read_address(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<String>> {
-    parsed(reader, key, node, |text| {
-        if address::is_address(text) {
+fn read_address(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<Option<String>> {
+    read_parsed(reader, key, node, |text| {
+        if address::is_host_and_port(text) {
             return Ok(Some(text.to_owned()));
         }
         let help = "write HOST:PORT, such as \"127.0.0.1:5432\" or \"[::1]:5432\"".to_owned();
@@ -235,19 +245,19 @@ fn read_address(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<O
 fn read_command(
     reader: &mut Reader<'_>,
     key: &str,
-    node: &Node<'_>,
+    node: &TomlNode<'_>,
 ) -> Option<Option<Vec<String>>> {
-    let no_zero = |text: &str| {
-        let complaint = || (format!("argument {text:?} contains a NUL character"), None);
-        if text.contains('\0') { Err(complaint()) } else { Ok(()) }
+    let reject_nul = |text: &str| {
+        let problem = || (format!("argument {text:?} contains a NUL character"), None);
+        if text.contains('\0') { Err(problem()) } else { Ok(()) }
     };
-    let argv = texts(no_zero)(reader, key, node)?;
+    let argv = string_list_reader(reject_nul)(reader, key, node)?;
     if argv.first().is_some_and(|program| program.starts_with('/')) {
         return Some(Some(argv));
     }
     let help = "write a list such as [\"/usr/local/bin/check-db\", \"--fast\"]";
-    reader.complain(
-        Kind::BadValue,
+    reader.report_error(
+        ConfigErrorKind::BadValue,
         key,
         node,
         "must begin with the absolute path of a program",
@@ -256,16 +266,16 @@ fn read_command(
     None
 }
 
-impl Show for Status {
-    fn show(&self) -> Value {
+impl ToConfigValue for HttpStatusRange {
+    fn to_config_value(&self) -> Value {
         let (first, last) = (self.0.start(), self.0.end());
         if first == last { Value::from(*first) } else { Value::String(format!("{first}-{last}")) }
     }
 }
 
 /// An unset command is shown as an empty list.
-impl Show for Option<Vec<String>> {
-    fn show(&self) -> Value {
-        self.clone().unwrap_or_default().show()
+impl ToConfigValue for Option<Vec<String>> {
+    fn to_config_value(&self) -> Value {
+        self.clone().unwrap_or_default().to_config_value()
     }
 }

@@ -1,7 +1,7 @@
 //! Parses and formats download rates: `500kB/s`, `2MiB/s`, `10Mbit/s`.
 
 /// Rate units and their values in bytes per second, largest first within each family.
-const UNITS: [(&str, u64); 7] = [
+const RATE_UNITS: [(&str, u64); 7] = [
     ("GiB/s", 1 << 30),
     ("MiB/s", 1 << 20),
     ("KiB/s", 1 << 10),
@@ -12,7 +12,7 @@ const UNITS: [(&str, u64); 7] = [
 ];
 /// The lowest allowed download rate. At a lower rate, downloads would be outdated before they
 /// finish.
-const LEAST: u64 = 64 << 10;
+const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 
 /// A download rate in bytes per second; at least 64 KiB/s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,13 +23,13 @@ pub struct Rate(u64);
 pub enum RateError {
     /// The string is not an integer followed by a known unit.
     #[error("is not a valid rate")]
-    NoRate,
+    Malformed,
     /// The rate is below the minimum of 64 KiB/s.
     #[error("is below the minimum of \"64KiB/s\"")]
     TooSlow,
     /// The rate overflows a `u64` of bytes per second.
     #[error("is too large")]
-    TooMuch,
+    Overflow,
 }
 
 impl Rate {
@@ -39,19 +39,20 @@ impl Rate {
         let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
         let unit = unit.trim_ascii_start();
-        let (_, size) = UNITS.iter().find(|(name, _)| *name == unit).ok_or(RateError::NoRate)?;
+        let (_, size) =
+            RATE_UNITS.iter().find(|(name, _)| *name == unit).ok_or(RateError::Malformed)?;
         if number.is_empty() {
-            return Err(RateError::NoRate);
+            return Err(RateError::Malformed);
         }
-        let number = number.parse::<u64>().map_err(|_| RateError::TooMuch)?;
-        match number.checked_mul(*size).ok_or(RateError::TooMuch)? {
-            bytes if bytes < LEAST => Err(RateError::TooSlow),
+        let number = number.parse::<u64>().map_err(|_| RateError::Overflow)?;
+        match number.checked_mul(*size).ok_or(RateError::Overflow)? {
+            bytes if bytes < MIN_BYTES_PER_SECOND => Err(RateError::TooSlow),
             bytes => Ok(Self(bytes)),
         }
     }
 
     #[must_use]
-    pub const fn bytes(self) -> u64 {
+    pub const fn bytes_per_second(self) -> u64 {
         self.0
     }
 }
@@ -59,7 +60,7 @@ impl Rate {
 /// Formats the rate in the largest unit that divides it exactly.
 impl std::fmt::Display for Rate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match UNITS.iter().find(|(_, size)| self.0.is_multiple_of(*size)) {
+        match RATE_UNITS.iter().find(|(_, size)| self.0.is_multiple_of(*size)) {
             Some((unit, size)) => write!(f, "{}{unit}", self.0 / size),
             None => write!(f, "{}B/s", self.0),
         }
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_a_whole_number_of_a_known_unit() {
+    fn rate_must_be_an_integer_with_a_known_unit() {
         for (text, bytes, shown) in [
             ("2MiB/s", 2 << 20, "2MiB/s"),
             (" 500 kB/s ", 500_000, "500kB/s"),
@@ -81,15 +82,19 @@ mod tests {
             ("64KiB/s", 64 << 10, "64KiB/s"),
         ] {
             let rate = Rate::parse(text).unwrap();
-            assert_eq!((rate.bytes(), rate.to_string().as_str()), (bytes, shown), "{text}");
+            assert_eq!(
+                (rate.bytes_per_second(), rate.to_string().as_str()),
+                (bytes, shown),
+                "{text}"
+            );
             assert_eq!(Rate::parse(shown), Ok(rate), "{text}");
         }
         for text in ["", "2", "MiB/s", "2M", "2MiB", "2mib/s", "-2MiB/s", "2.5MiB/s"] {
-            assert_eq!(Rate::parse(text), Err(RateError::NoRate), "{text}");
+            assert_eq!(Rate::parse(text), Err(RateError::Malformed), "{text}");
         }
         assert_eq!(Rate::parse("64kB/s"), Err(RateError::TooSlow));
         let many = "9".repeat(30) + "MB/s";
-        assert_eq!(Rate::parse(&many), Err(RateError::TooMuch));
-        assert_eq!(Rate::parse("99999999999999GB/s"), Err(RateError::TooMuch));
+        assert_eq!(Rate::parse(&many), Err(RateError::Overflow));
+        assert_eq!(Rate::parse("99999999999999GB/s"), Err(RateError::Overflow));
     }
 }

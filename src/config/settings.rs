@@ -8,58 +8,59 @@ use sha2::{Digest as _, Sha256};
 use url::Url;
 
 pub use super::choices::{
-    ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure, OnOverdue,
-    Phased, Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
+    ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy, MeteredPolicy,
+    NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure, OnOverdue,
+    PhasedUpdatePolicy, RemovalPolicy, ResurrectedPolicy, SnapshotBackend, Strategy,
 };
 use lockkeeper_core::{
     digest::hex,
-    fleet::missed::Rules,
+    fleet::missing::MissingMachinePolicy,
     glob::{any_matches, matches},
-    lock::semaphore::MEMBERS_GROUP,
+    lock::semaphore::ETCD_MEMBERS_GROUP,
     packages::choice::Origins,
-    reboot::{reboot_kind::Fast, stale::Mode},
+    reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
     window::Schedule,
 };
 
-use super::{notify::Notify, probes::Probe, rate::Rate};
+use super::{notify::NotifySettings, probes::Probe, rate::Rate};
 
 /// The complete, validated configuration of a machine.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
     pub strategy: Strategy,
-    pub check: Check,
+    pub check: CheckSettings,
     /// The release channel that this node follows; `None` by default.
-    pub channel: Option<Channel>,
-    pub download: Download,
-    pub lock: Lock,
-    pub etcd: Etcd,
+    pub channel: Option<ChannelSettings>,
+    pub download: DownloadSettings,
+    pub lock: LockSettings,
+    pub etcd: EtcdSettings,
     /// `[fleet]`: how to treat machines that have stopped reporting, with strategy `etcd-lock`. The
     /// keys are `forget_after` (default 30d) and `free_slots_after` (default never); 0s means
     /// never.
-    pub fleet: Rules,
-    pub fleet_lock: FleetLock,
-    pub notify: Notify,
-    pub blockers: Blockers,
-    pub drain: Drain,
-    pub balancer: Balancer,
-    pub hooks: Hooks,
-    pub reboot: Reboot,
-    pub verify: Verify,
+    pub fleet: MissingMachinePolicy,
+    pub fleet_lock: FleetLockSettings,
+    pub notify: NotifySettings,
+    pub blockers: BlockerSettings,
+    pub drain: DrainSettings,
+    pub balancer: BalancerSettings,
+    pub hooks: HookSettings,
+    pub reboot: RebootSettings,
+    pub verify: VerifySettings,
     /// The `[[probe]]` entries.
     pub probes: Vec<Probe>,
     /// The `[schedule]` section, combined with the `[[window]]` and `[[freeze]]` entries.
     pub schedule: Schedule,
-    pub packages: Packages,
-    pub canary: Canary,
-    pub services: Services,
-    pub workloads: Workloads,
-    pub containers: Containers,
-    pub slots: Slots,
+    pub packages: PackageSettings,
+    pub canary: CanarySettings,
+    pub services: ServiceRestartSettings,
+    pub workloads: WorkloadSettings,
+    pub containers: ContainerSettings,
+    pub slots: ImageSlotSettings,
 }
 
 /// `[check]`: when to check for updates.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Check {
+pub struct CheckSettings {
     /// The delay between the agent's start and the first update check (default 7m).
     pub first: Duration,
     /// The time between update checks (default 45m; at least 10s).
@@ -71,7 +72,7 @@ pub struct Check {
 
 /// `[channel]`: the release channel that determines this node's software (docs/channels.md).
 #[derive(Clone, Debug, PartialEq)]
-pub struct Channel {
+pub struct ChannelSettings {
     /// The channel's name, such as `stable`.
     pub name: String,
     /// The channel's mirrors, preferred mirror first; at least one.
@@ -83,14 +84,14 @@ pub struct Channel {
     pub ca_file: Option<PathBuf>,
     /// From `graph_url` or `omaha_url`: an optional server that decides which release may be
     /// installed next.
-    pub pacer: Option<Pacer>,
+    pub pacer: Option<PacingServer>,
     /// The range of release versions that this node may install (default: all).
     pub within: Option<VersionReq>,
 }
 
 /// An update server that paces a rollout by deciding which release may be installed next.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Pacer {
+pub enum PacingServer {
     /// A server that uses the Cincinnati protocol, from `graph_url`.
     Graph(Url),
     /// A server that uses the Omaha protocol.
@@ -102,7 +103,7 @@ pub enum Pacer {
     },
 }
 
-impl Pacer {
+impl PacingServer {
     #[must_use]
     pub const fn url(&self) -> &Url {
         match self {
@@ -113,17 +114,17 @@ impl Pacer {
 
 /// `[download]`: restrictions on downloads.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Download {
+pub struct DownloadSettings {
     /// The maximum download rate, applied separately to package lists, packages and channel files
     /// (default: unlimited). Image downloads are not limited.
     pub limit: Option<Rate>,
     /// Whether to download over a metered connection (default `go`).
-    pub on_metered: Metered,
+    pub on_metered: MeteredPolicy,
 }
 
 /// `[lock]`: the reboot lock.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct Lock {
+pub struct LockSettings {
     /// From `group`: the lock groups of this node, sorted (default `default`). Each name matches
     /// `^[a-zA-Z0-9.-]+$`, and there are at most `MAX_GROUPS_PER_NODE`.
     pub groups: Vec<String>,
@@ -140,10 +141,10 @@ pub struct Lock {
     pub max_quarantined: u32,
 }
 
-impl Lock {
+impl LockSettings {
     /// Returns how many overdue slot holders this node may disregard when it takes the lock.
     #[must_use]
-    pub const fn quarantine(&self) -> u32 {
+    pub const fn quarantine_limit(&self) -> u32 {
         match self.on_overdue {
             OnOverdue::Wait => 0,
             OnOverdue::Quarantine => self.max_quarantined,
@@ -153,7 +154,7 @@ impl Lock {
 
 /// `[etcd]`: the connection to etcd, used with strategy `etcd-lock`.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct Etcd {
+pub struct EtcdSettings {
     /// At least one etcd URL, either all `http://host:port` or all `https://host:port` (default
     /// `http://127.0.0.1:2379`).
     pub endpoints: Vec<String>,
@@ -180,7 +181,7 @@ pub struct Etcd {
 
 /// `[fleet_lock]`: the connection to a FleetLock server, used with strategy `fleet-lock`.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct FleetLock {
+pub struct FleetLockSettings {
     /// The FleetLock server's base URL, without the protocol's paths. Required with strategy
     /// `fleet-lock`.
     pub url: String,
@@ -201,24 +202,24 @@ pub struct FleetLock {
 
 /// `[blockers]`: conditions that postpone an update cycle.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Blockers {
+pub struct BlockerSettings {
     /// How logged-in users affect an update cycle (default `warn`).
-    pub users: Users,
+    pub users: LoggedInUsersPolicy,
     /// How long before the disruption logged-in users are warned (default 1m).
     pub notice: Duration,
     /// No cycle starts while a unit that matches one of these globs is running (default: apt's
     /// daily services).
     pub units: Vec<String>,
     /// Whether running on battery blocks an update cycle (default `ignore`).
-    pub battery: Battery,
+    pub battery: BatteryPolicy,
     /// From the `alerts_*` keys: a server whose firing alerts block update cycles; `None` by
     /// default.
-    pub alerts: Option<Alerts>,
+    pub alerts: Option<AlertSettings>,
 }
 
 /// A Prometheus server that is queried for firing alerts.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Alerts {
+pub struct AlertSettings {
     /// `alerts_url`: the Prometheus server's base URL.
     pub url: String,
     /// `alerts_ignore`: globs for the names of alerts that do not block a cycle (default none).
@@ -231,7 +232,7 @@ pub struct Alerts {
 
 /// `[drain]`: taking the node out of service before an update.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Drain {
+pub struct DrainSettings {
     /// The time between publishing "draining" and the first disruption (default 5s).
     pub wait: Duration,
 }
@@ -239,7 +240,7 @@ pub struct Drain {
 /// `[balancer]`: the information that this node publishes for load balancers, with strategy
 /// `etcd-lock`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Balancer {
+pub struct BalancerSettings {
     /// The address at which load balancers reach this node (default: the local address of its
     /// connection to etcd).
     pub address: Option<String>,
@@ -247,7 +248,7 @@ pub struct Balancer {
 
 /// `[hooks]`: settings for the admin's programs that run at fixed points of an update cycle.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Hooks {
+pub struct HookSettings {
     /// A hook that runs longer than this is killed and counts as failed (default 5m).
     pub timeout: Duration,
     /// Timeouts for individual hooks, by `POINT/NAME` glob. The first match wins.
@@ -256,12 +257,12 @@ pub struct Hooks {
     pub advisory: Vec<String>,
 }
 
-impl Hooks {
+impl HookSettings {
     /// Returns the timeout of a hook, given as `POINT/NAME`, such as `pre-apply/10-pool`.
     #[must_use]
-    pub fn limit(&self, hook: &str) -> Duration {
-        let own = self.timeouts.iter().find(|(glob, _)| matches(glob, hook));
-        own.map_or(self.timeout, |(_, limit)| *limit)
+    pub fn timeout_for(&self, hook: &str) -> Duration {
+        let matching = self.timeouts.iter().find(|(glob, _)| matches(glob, hook));
+        matching.map_or(self.timeout, |(_, limit)| *limit)
     }
 
     /// Returns whether a hook is advisory, which means that its failure does not affect the cycle.
@@ -273,17 +274,17 @@ impl Hooks {
 
 /// `[reboot]`: how the machine is rebooted.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Reboot {
+pub struct RebootSettings {
     /// Which faster kinds of reboot (soft-reboot, kexec) may be used when they are sufficient
     /// (default `never`).
-    pub fast: Fast,
+    pub fast: FastRebootMode,
     /// If a requested reboot has not happened after this time, it is requested again (default 10m).
     pub timeout: Duration,
 }
 
 /// `[verify]`: the health check after an update.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Verify {
+pub struct VerifySettings {
     /// How long to wait for systemd and the container engines to start workloads by themselves,
     /// before lockkeeper starts them (default 60s).
     pub grace: Duration,
@@ -297,12 +298,12 @@ pub struct Verify {
     /// Whether to run the checks of greenboot and health-checker as well (default true).
     pub foreign_checks: bool,
     /// Whether the node must reach `boot-complete.target` to be healthy (default `ignore`).
-    pub boot_complete: BootComplete,
+    pub boot_complete: BootCompletePolicy,
 }
 
 /// `[packages]`: which packages are updated, and how they are installed and rolled back.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Packages {
+pub struct PackageSettings {
     /// The archives that packages may come from (default `distribution`).
     pub origins: Origins,
     /// Only packages that match one of these globs are updated. An empty list allows all packages.
@@ -310,22 +311,22 @@ pub struct Packages {
     /// Packages that match one of these globs are never updated.
     pub deny: Vec<String>,
     /// Whether an update may install new packages as dependencies (default `allow`).
-    pub new_dependencies: NewDependencies,
+    pub new_dependencies: NewDependencyPolicy,
     /// Whether an update may remove installed packages (default `refuse`).
-    pub removals: Removals,
+    pub removals: RemovalPolicy,
     /// Whether this machine waits for its turn in a phased update (default `respect`).
-    pub phased: Phased,
+    pub phased: PhasedUpdatePolicy,
     /// Whether packages are installed while services run or in a dedicated boot (default `online`).
     pub apply: ApplyMode,
     /// Whether to roll back after a failed update (default `roll-back`).
     pub on_failure: OnFailure,
     /// Whether to accept a plan even though the installed version of one of its packages cannot be
     /// saved for rollback (default `allow`).
-    pub without_way_back: WithoutWayBack,
+    pub without_way_back: NoRollbackPolicy,
     /// Whether to remove kernels that are no longer needed (default `remove`).
-    pub old_kernels: OldKernels,
+    pub old_kernels: OldKernelPolicy,
     /// The kind of root file system snapshot to use for rollback (default `off`).
-    pub snapshot: Snapshot,
+    pub snapshot: SnapshotBackend,
     /// How long the last confirmed update can still be rolled back (default 3d).
     pub keep_rollback: Duration,
     /// How long to wait for another running package manager before refusing a transaction (default
@@ -335,21 +336,21 @@ pub struct Packages {
     pub stalled_after: Duration,
 }
 
-impl Packages {
+impl PackageSettings {
     /// Returns the effective policy for plans that could not be rolled back. With `on_failure =
     /// "stay"`, failed updates are not rolled back anyway, so such plans are allowed.
     #[must_use]
-    pub fn way_back(&self) -> WithoutWayBack {
+    pub fn no_rollback_policy(&self) -> NoRollbackPolicy {
         match self.on_failure {
             OnFailure::RollBack => self.without_way_back,
-            OnFailure::Stay => WithoutWayBack::Allow,
+            OnFailure::Stay => NoRollbackPolicy::Allow,
         }
     }
 }
 
 /// `[canary]`: lets nodes install only package versions that canary nodes have verified.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Canary {
+pub struct CanarySettings {
     /// Whether this node publishes the versions that it has verified, for nodes that follow its
     /// groups (default false).
     pub publish: bool,
@@ -362,9 +363,9 @@ pub struct Canary {
 
 /// `[services]`: how to handle services that still use files that an update has replaced.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Services {
+pub struct ServiceRestartSettings {
     /// Whether stale services are restarted, only listed, or not detected at all (default `auto`).
-    pub restart: Mode,
+    pub restart: StaleRestartMode,
     /// Globs for units that are never restarted for using replaced files.
     pub never: Vec<String>,
     /// Globs for units that require a reboot instead of a restart when they use replaced files.
@@ -373,12 +374,12 @@ pub struct Services {
 
 /// `[workloads]`: which units and containers are restored and verified after an update.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Workloads {
+pub struct WorkloadSettings {
     /// Globs for units and containers that are neither restored nor verified.
     pub ignore: Vec<String>,
     /// How to treat a container that had been stopped, but that its engine has started again
     /// (default `report`).
-    pub resurrected: Resurrected,
+    pub resurrected: ResurrectedPolicy,
     /// Globs for lingering users whose units and containers are restored and verified like the
     /// system's (default none).
     pub users: Vec<String>,
@@ -389,7 +390,7 @@ pub struct Workloads {
 
 /// `[containers]`: which container images are pulled and updated.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Containers {
+pub struct ContainerSettings {
     /// Globs for image references to pull in advance, if a running container refers to them by tag
     /// (default none).
     pub pull: Vec<String>,
@@ -398,10 +399,10 @@ pub struct Containers {
     pub update: Vec<String>,
 }
 
-impl Containers {
+impl ContainerSettings {
     /// Returns the globs of all images to pull: those in `pull` and those in `update`.
     #[must_use]
-    pub fn pulled(&self) -> Vec<String> {
+    pub fn pull_patterns(&self) -> Vec<String> {
         self.pull.iter().chain(&self.update).cloned().collect()
     }
 }
@@ -414,23 +415,23 @@ pub const LOCK_FILE: &str = "lock.json";
 /// The settings that select this node's lock. They must not change while the node holds a slot or
 /// is queued for one.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct LockChoice {
+pub struct LockSelection {
     /// The schema version, [`LOCK_SCHEMA`].
     pub schema: u32,
     pub strategy: Strategy,
-    pub lock: Lock,
-    pub etcd: Etcd,
+    pub lock: LockSettings,
+    pub etcd: EtcdSettings,
     #[serde(default)]
-    pub fleet_lock: FleetLock,
+    pub fleet_lock: FleetLockSettings,
 }
 
-impl Default for FleetLock {
+impl Default for FleetLockSettings {
     fn default() -> Self {
         Settings::default().fleet_lock
     }
 }
 
-impl LockChoice {
+impl LockSelection {
     /// Returns whether both selections refer to the same lock, so that a slot held under one is
     /// valid under the other. Connection details such as credentials and timeouts may differ.
     #[must_use]
@@ -445,7 +446,7 @@ impl LockChoice {
 
 /// `[slots]`: image slots, which hold whole systems next to the machine's own (docs/images.md).
 #[derive(Clone, Debug, PartialEq)]
-pub struct Slots {
+pub struct ImageSlotSettings {
     /// The machine is reset if an image on trial is not confirmed within this time after its initrd
     /// starts (default 10m; 30s to 1h). In an update cycle, the `[verify]` times are added.
     pub deadline: Duration,
@@ -461,10 +462,10 @@ impl Settings {
     /// Returns a hash of all settings that affect package selection. A plan is not applied if this
     /// hash has changed since the plan was made.
     #[must_use]
-    pub fn choice(&self) -> String {
-        let Packages { origins, allow, deny, new_dependencies, removals, phased, .. } =
+    pub fn selection_rules_id(&self) -> String {
+        let PackageSettings { origins, allow, deny, new_dependencies, removals, phased, .. } =
             &self.packages;
-        let Canary { publish: _, follow, soak } = &self.canary;
+        let CanarySettings { publish: _, follow, soak } = &self.canary;
         let channel = self.channel.as_ref();
         let channel =
             channel.map(|channel| (&channel.name, &channel.root, &channel.pacer, &channel.within));
@@ -478,16 +479,16 @@ impl Settings {
     #[must_use]
     pub fn lock_groups(&self) -> Vec<String> {
         let mut groups = self.lock.groups.clone();
-        if self.strategy == Strategy::EtcdLock && !groups.iter().any(|g| g == MEMBERS_GROUP) {
-            groups.push(MEMBERS_GROUP.to_owned());
+        if self.strategy == Strategy::EtcdLock && !groups.iter().any(|g| g == ETCD_MEMBERS_GROUP) {
+            groups.push(ETCD_MEMBERS_GROUP.to_owned());
         }
         groups
     }
 
     /// Returns the settings that select the lock.
     #[must_use]
-    pub fn lock_choice(&self) -> LockChoice {
-        LockChoice {
+    pub fn lock_selection(&self) -> LockSelection {
+        LockSelection {
             schema: LOCK_SCHEMA,
             strategy: self.strategy,
             lock: self.lock.clone(),
@@ -498,8 +499,8 @@ impl Settings {
 
     /// Returns these settings with the lock settings replaced by `selection`.
     #[must_use]
-    pub fn with_lock(self, choice: LockChoice) -> Self {
-        let LockChoice { schema: _, strategy, lock, etcd, fleet_lock } = choice;
+    pub fn with_lock(self, selection: LockSelection) -> Self {
+        let LockSelection { schema: _, strategy, lock, etcd, fleet_lock } = selection;
         Self { strategy, lock, etcd, fleet_lock, ..self }
     }
 }

@@ -1,25 +1,27 @@
 //! Builds "did you mean …?" hints for misspelled keys and values.
 
 /// Returns the candidate closest to `word` by edit distance, if it is close enough to be a typo.
-pub(super) fn nearest<'a>(
+pub(super) fn closest_match<'a>(
     word: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
-    let word = plain(word);
-    let reach = (word.chars().count() / 3).clamp(1, 4);
+    let word = normalize_spelling(word);
+    let max_distance = (word.chars().count() / 3).clamp(1, 4);
     candidates
         .into_iter()
-        .map(|candidate| (strsim::damerau_levenshtein(&word, &plain(candidate)), candidate))
+        .map(|candidate| {
+            (strsim::damerau_levenshtein(&word, &normalize_spelling(candidate)), candidate)
+        })
         .filter(|(distance, candidate)| {
             // Very short words are within the distance limit even if they share no character.
-            *distance <= reach && *distance < candidate.chars().count()
+            *distance <= max_distance && *distance < candidate.chars().count()
         })
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
 }
 
 /// Formats words as a list of alternatives: `"a", "b" or "c"`.
-pub(super) fn listed<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
+pub(super) fn format_alternatives<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
     let quoted: Vec<String> = words.into_iter().map(|word| format!("\"{word}\"")).collect();
     match quoted.as_slice() {
         [] => String::new(),
@@ -30,22 +32,22 @@ pub(super) fn listed<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
 
 /// Returns a hint for the unknown key `path`: a similar key, the same name in another section, or
 /// the command that lists all keys.
-pub(super) fn key(path: &str, known: impl Iterator<Item = &'static str>) -> String {
+pub(super) fn unknown_key_hint(path: &str, known: impl Iterator<Item = &'static str>) -> String {
     let known: Vec<&str> = known.collect();
-    let (section, word) = parts(path);
-    let siblings = known.iter().copied().filter(|key| parts(key).0 == section);
-    let same_word = known.iter().copied().filter(|key| parts(key).1 == word);
-    let sections = known.iter().map(|key| parts(key).0).filter(|known| !known.is_empty());
-    let near = nearest(path, siblings)
-        .or_else(|| if section.is_empty() { nearest(word, sections) } else { None });
+    let (section, word) = split_key(path);
+    let siblings = known.iter().copied().filter(|key| split_key(key).0 == section);
+    let same_word = known.iter().copied().filter(|key| split_key(key).1 == word);
+    let sections = known.iter().map(|key| split_key(key).0).filter(|known| !known.is_empty());
+    let near = closest_match(path, siblings)
+        .or_else(|| if section.is_empty() { closest_match(word, sections) } else { None });
     let elsewhere: Vec<&str> = same_word.collect();
     match (near, elsewhere.as_slice()) {
         (Some(found), _) => format!("did you mean \"{found}\"?"),
-        (None, [top]) if parts(top).0.is_empty() => {
+        (None, [top]) if split_key(top).0.is_empty() => {
             format!("\"{top}\" belongs at the top of the file, before the first [section]")
         }
-        (None, [_, ..]) => format!("did you mean {}?", listed(elsewhere)),
-        (None, []) => match nearest(path, known.iter().copied()) {
+        (None, [_, ..]) => format!("did you mean {}?", format_alternatives(elsewhere)),
+        (None, []) => match closest_match(path, known.iter().copied()) {
             Some(found) => format!("did you mean \"{found}\"?"),
             None => "rebootctl config show lists all keys".to_owned(),
         },
@@ -53,11 +55,11 @@ pub(super) fn key(path: &str, known: impl Iterator<Item = &'static str>) -> Stri
 }
 
 /// Splits a dotted key into its section and its last component.
-fn parts(key: &str) -> (&str, &str) {
+fn split_key(key: &str) -> (&str, &str) {
     key.rsplit_once('.').unwrap_or(("", key))
 }
 
 /// Removes differences that are easy to overlook: letter case, and `-` instead of `_`.
-fn plain(word: &str) -> String {
+fn normalize_spelling(word: &str) -> String {
     word.to_lowercase().replace('-', "_")
 }

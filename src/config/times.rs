@@ -2,13 +2,13 @@
 //! windows.
 
 use jiff::civil::{Time, Weekday};
-use lockkeeper_core::window::Monthly;
+use lockkeeper_core::window::MonthlyWeekday;
 use serde_json::Value;
 
-use super::{show::Show, suggest, value::Complaint};
+use super::{show::ToConfigValue, suggest, value::ValueProblem};
 
 /// The days of the week with their short and long names, Monday first.
-pub(super) const DAYS: [(Weekday, &str, &str); 7] = [
+pub(super) const DAY_NAMES: [(Weekday, &str, &str); 7] = [
     (Weekday::Monday, "mon", "monday"),
     (Weekday::Tuesday, "tue", "tuesday"),
     (Weekday::Wednesday, "wed", "wednesday"),
@@ -18,7 +18,7 @@ pub(super) const DAYS: [(Weekday, &str, &str); 7] = [
     (Weekday::Sunday, "sun", "sunday"),
 ];
 /// Keywords that stand for several days.
-const GROUPS: [(&str, &[Weekday]); 3] = [
+const DAY_GROUPS: [(&str, &[Weekday]); 3] = [
     ("daily", &EVERY_DAY),
     ("weekdays", EVERY_DAY.split_at(5).0),
     ("weekend", EVERY_DAY.split_at(5).1),
@@ -33,7 +33,7 @@ const EVERY_DAY: [Weekday; 7] = [
     Weekday::Sunday,
 ];
 /// The ordinals in monthly days such as `2nd tue`, with jiff's numbering (-1 is the last).
-const WHICH: [(i8, &str, &str); 6] = [
+const MONTHLY_ORDINALS: [(i8, &str, &str); 6] = [
     (1, "1st", "first"),
     (2, "2nd", "second"),
     (3, "3rd", "third"),
@@ -44,25 +44,25 @@ const WHICH: [(i8, &str, &str); 6] = [
 
 /// The days on which a maintenance window starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Days {
+pub(super) struct WindowDays {
     pub(super) weekly: Vec<Weekday>,
-    pub(super) monthly: Vec<Monthly>,
+    pub(super) monthly: Vec<MonthlyWeekday>,
 }
 
-impl Days {
+impl WindowDays {
     pub(super) fn daily() -> Self {
         Self { weekly: EVERY_DAY.to_vec(), monthly: Vec::new() }
     }
 
     /// Merges several sets of days into one, sorted and without duplicates.
-    pub(super) fn all(parts: impl IntoIterator<Item = Self>) -> Self {
+    pub(super) fn merge(parts: impl IntoIterator<Item = Self>) -> Self {
         let (mut named, mut monthly) = (Vec::new(), Vec::new());
         for part in parts {
             named.extend(part.weekly);
             monthly.extend(part.monthly);
         }
-        monthly.retain(|one: &Monthly| !named.contains(&one.day));
-        monthly.sort_by_key(|one| (one.which.rem_euclid(7), one.day.to_monday_zero_offset()));
+        monthly.retain(|entry: &MonthlyWeekday| !named.contains(&entry.day));
+        monthly.sort_by_key(|entry| (entry.nth.rem_euclid(7), entry.day.to_monday_zero_offset()));
         monthly.dedup();
         let weekly = EVERY_DAY.into_iter().filter(|day| named.contains(day)).collect();
         Self { weekly, monthly }
@@ -71,125 +71,130 @@ impl Days {
 
 /// Parses a comma-separated list of days, such as `mon`, `mon-fri`, `fri-mon`, `sat,sun`, `daily`,
 /// `weekdays` or `2nd tue`.
-pub(super) fn days(text: &str) -> Result<Days, Complaint> {
-    let parts = text.split(',').map(|part| some_days(part.trim_ascii()));
-    Ok(Days::all(parts.collect::<Result<Vec<_>, _>>()?))
+pub(super) fn parse_days(text: &str) -> Result<WindowDays, ValueProblem> {
+    let parts = text.split(',').map(|part| parse_days_item(part.trim_ascii()));
+    Ok(WindowDays::merge(parts.collect::<Result<Vec<_>, _>>()?))
 }
 
-fn some_days(part: &str) -> Result<Days, Complaint> {
-    let weekly = |weekly: Vec<Weekday>| Ok(Days { weekly, monthly: Vec::new() });
+fn parse_days_item(part: &str) -> Result<WindowDays, ValueProblem> {
+    let weekly = |weekly: Vec<Weekday>| Ok(WindowDays { weekly, monthly: Vec::new() });
     let lower = part.to_ascii_lowercase();
     // Ignore a trailing "s", so that "weekday" and "weekends" are accepted too.
     let stem = |name: &str| name.trim_end_matches('s').to_owned();
-    if let Some((_, days)) = GROUPS.iter().find(|(name, _)| stem(name) == stem(&lower)) {
+    if let Some((_, days)) = DAY_GROUPS.iter().find(|(name, _)| stem(name) == stem(&lower)) {
         return weekly(days.to_vec());
     }
     if let Some((first, rest)) = lower.split_once(' ')
         && let Some((which, ..)) =
-            WHICH.iter().find(|(_, short, long)| [*short, *long].contains(&first))
+            MONTHLY_ORDINALS.iter().find(|(_, short, long)| [*short, *long].contains(&first))
     {
         let rest = rest.trim_end_matches(" of the month").trim_end_matches(" of every month");
-        let monthly = vec![Monthly { which: *which, day: day(rest)? }];
-        return Ok(Days { weekly: Vec::new(), monthly });
+        let monthly = vec![MonthlyWeekday { nth: *which, day: parse_weekday(rest)? }];
+        return Ok(WindowDays { weekly: Vec::new(), monthly });
     }
     if let Some((first, last)) = part.split_once("..").or_else(|| part.split_once('-')) {
-        return weekly(range(day(first)?, day(last)?).collect());
+        return weekly(weekday_range(parse_weekday(first)?, parse_weekday(last)?).collect());
     }
     let words = part.split_ascii_whitespace().filter(|word| !word.eq_ignore_ascii_case("and"));
-    let named = words.map(day).collect::<Result<Vec<_>, _>>()?;
-    if named.is_empty() { weekly(vec![day(part)?]) } else { weekly(named) }
+    let named = words.map(parse_weekday).collect::<Result<Vec<_>, _>>()?;
+    if named.is_empty() { weekly(vec![parse_weekday(part)?]) } else { weekly(named) }
 }
 
 /// Returns the days from `first` to `last` inclusive, wrapping around after Sunday.
-fn range(first: Weekday, last: Weekday) -> impl Iterator<Item = Weekday> {
+fn weekday_range(first: Weekday, last: Weekday) -> impl Iterator<Item = Weekday> {
     let length = (last.to_monday_zero_offset() - first.to_monday_zero_offset()).rem_euclid(7);
     first.cycle_forward().take(usize::from(length.unsigned_abs()) + 1)
 }
 
 /// Parses a weekday from at least its first two letters. Plurals such as `mondays` are accepted.
-fn day(text: &str) -> Result<Weekday, Complaint> {
+fn parse_weekday(text: &str) -> Result<Weekday, ValueProblem> {
     let word = text.trim_ascii().to_ascii_lowercase();
-    let is_it = |word: &str| {
+    let find_by_prefix = |word: &str| {
         let begins = |long: &str| word.len() >= 2 && long.starts_with(word);
-        DAYS.iter().find(|(_, _, long)| begins(long)).map(|(day, ..)| *day)
+        DAY_NAMES.iter().find(|(_, _, long)| begins(long)).map(|(day, ..)| *day)
     };
-    let found = is_it(&word).or_else(|| is_it(word.strip_suffix('s')?));
+    let found = find_by_prefix(&word).or_else(|| find_by_prefix(word.strip_suffix('s')?));
     found.ok_or_else(|| {
-        let names = DAYS.iter().flat_map(|(_, short, long)| [*short, *long]);
-        let help = match suggest::nearest(&word, names.chain(GROUPS.map(|(name, _)| name))) {
-            Some(known) => format!("did you mean \"{known}\"?"),
-            None => {
-                "write days such as \"mon-fri\", \"sat,sun\", \"2nd tue\" or \"daily\"".to_owned()
-            }
-        };
+        let names = DAY_NAMES.iter().flat_map(|(_, short, long)| [*short, *long]);
+        let help =
+            match suggest::closest_match(&word, names.chain(DAY_GROUPS.map(|(name, _)| name))) {
+                Some(known) => format!("did you mean \"{known}\"?"),
+                None => "write days such as \"mon-fri\", \"sat,sun\", \"2nd tue\" or \"daily\""
+                    .to_owned(),
+            };
         (format!("{text:?} is not a day of the week"), Some(help))
     })
 }
 
 /// Parses a clock time such as `02:00`, `2:00`, `02:00:00`, `2am` or `2:30 pm`.
-pub(super) fn clock_time(text: &str) -> Result<Time, Complaint> {
-    let complain = |help: &str| (format!("{text:?} is not a clock time"), Some(help.to_owned()));
-    let wrong = || complain("write hours and minutes from \"00:00\" to \"23:59\"");
+pub(super) fn parse_clock_time(text: &str) -> Result<Time, ValueProblem> {
+    let invalid_with_hint =
+        |help: &str| (format!("{text:?} is not a clock time"), Some(help.to_owned()));
+    let invalid = || invalid_with_hint("write hours and minutes from \"00:00\" to \"23:59\"");
     let lower = text.trim_ascii().to_ascii_lowercase();
-    let half = |ends: [&str; 2]| ends.iter().find_map(|end| lower.strip_suffix(end));
-    let (clock, half) = match (half(["am", "a.m."]), half(["pm", "p.m."])) {
-        (Some(clock), _) => (clock.trim_ascii_end(), Some(0)),
-        (_, Some(clock)) => (clock.trim_ascii_end(), Some(12)),
-        _ => (lower.as_str(), None),
-    };
+    let strip_suffixes = |ends: [&str; 2]| ends.iter().find_map(|end| lower.strip_suffix(end));
+    let (clock, hour_offset) =
+        match (strip_suffixes(["am", "a.m."]), strip_suffixes(["pm", "p.m."])) {
+            (Some(clock), _) => (clock.trim_ascii_end(), Some(0)),
+            (_, Some(clock)) => (clock.trim_ascii_end(), Some(12)),
+            _ => (lower.as_str(), None),
+        };
     let parts: Vec<&str> = clock.split(':').collect();
     let (hour, minute) = match parts[..] {
-        [hour] if half.is_some() => (hour, "00"),
+        [hour] if hour_offset.is_some() => (hour, "00"),
         [hour, minute] | [hour, minute, "00"] => (hour, minute),
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
-    let number = |part: &str, least: usize| {
-        let good =
-            (least..=2).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
-        part.parse::<i8>().ok().filter(|_| good).ok_or_else(wrong)
+    let number = |part: &str, min_digits: usize| {
+        let is_valid = (min_digits..=2).contains(&part.len())
+            && part.bytes().all(|byte| byte.is_ascii_digit());
+        part.parse::<i8>().ok().filter(|_| is_valid).ok_or_else(invalid)
     };
     let (hour, minute) = (number(hour, 1)?, number(minute, 2)?);
-    let hour = match half {
+    let hour = match hour_offset {
         None if (hour, minute) == (24, 0) => {
-            return Err(complain("write \"00:00\" and use the following day"));
+            return Err(invalid_with_hint("write \"00:00\" and use the following day"));
         }
         None => hour,
         Some(_) if hour == 12 => {
             let help =
                 "12am and 12pm are ambiguous: write \"00:00\" for midnight or \"12:00\" for noon";
-            return Err(complain(help));
+            return Err(invalid_with_hint(help));
         }
-        Some(half) if (1..12).contains(&hour) => hour + half,
-        Some(_) => return Err(wrong()),
+        Some(hour_offset) if (1..12).contains(&hour) => hour + hour_offset,
+        Some(_) => return Err(invalid()),
     };
-    Time::new(hour, minute, 0, 0).map_err(|_| wrong())
+    Time::new(hour, minute, 0, 0).map_err(|_| invalid())
 }
 
 /// Parses a window's end time: any clock time, or `24:00` for the end of the day.
-pub(super) fn end_time(text: &str) -> Result<Time, Complaint> {
-    if text.trim_ascii() == "24:00" { Ok(Time::midnight()) } else { clock_time(text) }
+pub(super) fn parse_end_time(text: &str) -> Result<Time, ValueProblem> {
+    if text.trim_ascii() == "24:00" { Ok(Time::midnight()) } else { parse_clock_time(text) }
 }
 
 /// Shows the days by their short names, or as `daily` if all seven are included.
-impl Show for Days {
-    fn show(&self) -> Value {
-        if self.weekly.len() == DAYS.len() {
-            return vec!["daily".to_owned()].show();
+impl ToConfigValue for WindowDays {
+    fn to_config_value(&self) -> Value {
+        if self.weekly.len() == DAY_NAMES.len() {
+            return vec!["daily".to_owned()].to_config_value();
         }
-        let short =
-            |day: Weekday| DAYS.iter().find(|(known, ..)| *known == day).map_or("", |day| day.1);
+        let short = |day: Weekday| {
+            DAY_NAMES.iter().find(|(known, ..)| *known == day).map_or("", |day| day.1)
+        };
         let weekly = self.weekly.iter().map(|day| short(*day).to_owned());
-        let monthly = self.monthly.iter().map(|one| {
-            let which =
-                WHICH.iter().find(|(known, ..)| *known == one.which).map_or("", |one| one.1);
-            format!("{which} {}", short(one.day))
+        let monthly = self.monthly.iter().map(|entry| {
+            let which = MONTHLY_ORDINALS
+                .iter()
+                .find(|(known, ..)| *known == entry.nth)
+                .map_or("", |ordinal| ordinal.1);
+            format!("{which} {}", short(entry.day))
         });
-        weekly.chain(monthly).collect::<Vec<_>>().show()
+        weekly.chain(monthly).collect::<Vec<_>>().to_config_value()
     }
 }
 
-impl Show for Time {
-    fn show(&self) -> Value {
+impl ToConfigValue for Time {
+    fn to_config_value(&self) -> Value {
         Value::String(format!("{:02}:{:02}", self.hour(), self.minute()))
     }
 }

@@ -7,47 +7,51 @@ use std::{
 };
 
 use lockkeeper_core::{
-    channel::release::plain,
-    cycle::hook::Point,
-    lock::semaphore::{MOST_GROUPS, is_group_name},
-    packages::choice::{Origins, Pattern},
+    channel::release::is_safe_name,
+    cycle::hook::HookPoint,
+    lock::semaphore::{MAX_GROUPS_PER_NODE, is_group_name},
+    packages::choice::{OriginPattern, Origins},
     text::{self, Precision},
 };
 use semver::VersionReq;
 use toml::de::DeValue;
 
 use super::{
-    choices::Choice,
+    choices::KeywordSetting,
     duration::{self, DurationError},
-    error::Kind,
+    error::ConfigErrorKind,
     rate::Rate,
-    reader::{Node, Reader},
+    reader::{Reader, TomlNode},
     suggest,
 };
 
 /// Describes an invalid value: the error message, and an optional hint on how to fix it.
-pub(super) type Complaint = (String, Option<String>);
+pub(super) type ValueProblem = (String, Option<String>);
 
-pub(super) fn text(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
+pub(super) fn read_string(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<String> {
     if let DeValue::String(text) = node.get_ref() {
         return Some(text.to_string());
     }
-    reader.wrong_type(key, node, "a string", None);
+    reader.report_wrong_type(key, node, "a string", None);
     None
 }
 
 /// Reads a string and converts it with `parse`, reporting any error.
-pub(super) fn parsed<T>(
+pub(super) fn read_parsed<T>(
     reader: &mut Reader<'_>,
     key: &str,
-    node: &Node<'_>,
-    parse: impl FnOnce(&str) -> Result<T, Complaint>,
+    node: &TomlNode<'_>,
+    parse: impl FnOnce(&str) -> Result<T, ValueProblem>,
 ) -> Option<T> {
-    let text = text(reader, key, node)?;
+    let text = read_string(reader, key, node)?;
     match parse(&text) {
         Ok(value) => Some(value),
         Err((problem, help)) => {
-            reader.complain(Kind::BadValue, key, node, problem, help);
+            reader.report_error(ConfigErrorKind::BadValue, key, node, problem, help);
             None
         }
     }
@@ -55,55 +59,55 @@ pub(super) fn parsed<T>(
 
 /// Returns a reader for a list of strings that validates each with `check`. A single string counts
 /// as a list of one.
-pub(super) fn texts(
-    check: impl Fn(&str) -> Result<(), Complaint>,
-) -> impl Fn(&mut Reader<'_>, &str, &Node<'_>) -> Option<Vec<String>> {
+pub(super) fn string_list_reader(
+    check: impl Fn(&str) -> Result<(), ValueProblem>,
+) -> impl Fn(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<Vec<String>> {
     move |reader, key, node| {
-        let nodes: Vec<&Node<'_>> = match node.get_ref() {
+        let nodes: Vec<&TomlNode<'_>> = match node.get_ref() {
             DeValue::Array(array) => array.iter().collect(),
             // Accept a single string unless it contains a comma, which suggests that a list was
             // intended.
             DeValue::String(text) if !text.contains(',') => vec![node],
             _ => {
                 let help = Some("write [\"…\", \"…\"]".to_owned());
-                reader.wrong_type(key, node, "a list of strings", help);
+                reader.report_wrong_type(key, node, "a list of strings", help);
                 return None;
             }
         };
         // Read every element before failing, so that all errors are reported.
         let read_one =
-            |node| parsed(reader, key, node, |text| check(text).map(|()| text.to_owned()));
+            |node| read_parsed(reader, key, node, |text| check(text).map(|()| text.to_owned()));
         nodes.into_iter().map(read_one).collect::<Vec<_>>().into_iter().collect()
     }
 }
 
 /// Returns a reader for a duration from `min` to `max` inclusive.
-pub(super) fn between(
-    least: Duration,
-    most: Duration,
-) -> impl Fn(&mut Reader<'_>, &str, &Node<'_>) -> Option<Duration> {
+pub(super) fn duration_reader(
+    min: Duration,
+    max: Duration,
+) -> impl Fn(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<Duration> {
     move |reader, key, node| {
         if let DeValue::Integer(number) = node.get_ref() {
             let no_unit = DurationError::NoUnit(number.to_string());
             let help = Some(no_unit.help());
-            reader.wrong_type(key, node, "a duration with a unit", help);
+            reader.report_wrong_type(key, node, "a duration with a unit", help);
             return None;
         }
-        parsed(reader, key, node, |text| {
+        read_parsed(reader, key, node, |text| {
             let value = duration::parse(text)
                 .map_err(|error| (format!("duration {text:?} {error}"), Some(error.help())))?;
             let bound =
                 |word, bound| (format!("{text:?} is too {word}"), Some(format!("at {bound}")));
-            if value < least {
+            if value < min {
                 return Err(bound(
                     "short",
-                    format!("least \"{}\"", text::duration(least, Precision::Exact)),
+                    format!("least \"{}\"", text::duration(min, Precision::Exact)),
                 ));
             }
-            if value > most {
+            if value > max {
                 return Err(bound(
                     "long",
-                    format!("most \"{}\"", text::duration(most, Precision::Exact)),
+                    format!("most \"{}\"", text::duration(max, Precision::Exact)),
                 ));
             }
             Ok(value)
@@ -112,60 +116,73 @@ pub(super) fn between(
 }
 
 /// Reads a setting whose value is one of a fixed set of keywords.
-pub(super) fn choice<T: Choice>(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<T> {
-    word(reader, key, node, (T::WHAT, T::EVERY), T::word)
-}
-
-fn word<T: Copy>(
+pub(super) fn read_keyword<T: KeywordSetting>(
     reader: &mut Reader<'_>,
     key: &str,
-    node: &Node<'_>,
-    (what, all): (&str, &[T]),
+    node: &TomlNode<'_>,
+) -> Option<T> {
+    read_one_of(reader, key, node, (T::DESCRIPTION, T::VARIANTS), T::keyword)
+}
+
+fn read_one_of<T: Copy>(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+    (description, all): (&str, &[T]),
     name: impl Fn(T) -> &'static str,
 ) -> Option<T> {
-    parsed(reader, key, node, |text| {
-        let plain = text.trim_ascii().to_ascii_lowercase().replace(['_', ' '], "-");
-        let found = all.iter().copied().find(|known| name(*known) == plain);
+    read_parsed(reader, key, node, |text| {
+        let normalized = text.trim_ascii().to_ascii_lowercase().replace(['_', ' '], "-");
+        let found = all.iter().copied().find(|known| name(*known) == normalized);
         found.ok_or_else(|| {
             let names = || all.iter().map(|known| name(*known));
-            let known = suggest::listed(names());
-            let help = match suggest::nearest(text, names()) {
-                Some(meant) => format!("did you mean \"{meant}\"? This version knows {known}"),
+            let known = suggest::format_alternatives(names());
+            let help = match suggest::closest_match(text, names()) {
+                Some(suggestion) => {
+                    format!("did you mean \"{suggestion}\"? This version knows {known}")
+                }
                 None => format!("this version knows {known}"),
             };
-            (format!("unknown {what} {text:?}"), Some(help))
+            (format!("unknown {description} {text:?}"), Some(help))
         })
     })
 }
 
 /// Reads `packages.origins`: a keyword, an origin pattern, or a list of these.
-pub(super) fn origins(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Origins> {
-    let pattern = |text: &str| match Pattern::parse(text) {
+pub(super) fn read_origins(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Origins> {
+    let pattern = |text: &str| match OriginPattern::parse(text) {
         Ok(_) => Ok(()),
-        Err(_) if Origins::in_list(text).is_some() => Ok(()),
+        Err(_) if Origins::from_list_keyword(text).is_some() => Ok(()),
         Err(why) => {
             let help = "write a pattern such as \"o=Debian,n=${codename}-security\"".to_owned();
             Err((format!("{text:?} is not a valid origin pattern: {why}"), Some(help)))
         }
     };
     match node.get_ref() {
-        DeValue::Array(_) => return texts(pattern)(reader, key, node).map(Origins::Patterns),
+        DeValue::Array(_) => {
+            return string_list_reader(pattern)(reader, key, node).map(Origins::Patterns);
+        }
         DeValue::String(text) if text.contains('=') => {
-            let one = parsed(reader, key, node, |text| pattern(text).map(|()| text.to_owned()));
-            return one.map(|one| Origins::Patterns(vec![one]));
+            let single =
+                read_parsed(reader, key, node, |text| pattern(text).map(|()| text.to_owned()));
+            return single.map(|single| Origins::Patterns(vec![single]));
         }
         _ => {}
     }
-    let all = Origins::WORDS.map(|(word, _)| word);
-    let found = word(reader, key, node, ("origins keyword", &all), |word| word)?;
-    Origins::WORDS.into_iter().find_map(|(word, origins)| (word == found).then_some(origins))
+    let all = Origins::KEYWORDS.map(|(word, _)| word);
+    let found = read_one_of(reader, key, node, ("origins keyword", &all), |word| word)?;
+    Origins::KEYWORDS.into_iter().find_map(|(word, origins)| (word == found).then_some(origins))
 }
 
 /// Validates one entry of `packages.allow` or `packages.deny`: a package name that may contain `*`.
-pub(super) fn package(text: &str) -> Result<(), Complaint> {
-    let good =
+pub(super) fn check_package_glob(text: &str) -> Result<(), ValueProblem> {
+    let is_allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"+-.*".contains(&byte);
-    if !text.is_empty() && text.bytes().all(good) {
+    if !text.is_empty() && text.bytes().all(is_allowed) {
         return Ok(());
     }
     let help = "write the name of a package, such as \"linux-image-*\"".to_owned();
@@ -176,38 +193,44 @@ pub(super) fn package(text: &str) -> Result<(), Complaint> {
 /// (`lab-.*` adds `lab-*`). unattended-upgrades uses regular expressions, and denying too much is
 /// safer than installing an unwanted package. After a digit, the dot is taken as part of a version:
 /// `python3.*` only adds `python3`.
-pub(super) fn denied(names: &[String]) -> Vec<String> {
-    let meant = |name: &String| {
+pub(super) fn expand_deny_patterns(names: &[String]) -> Vec<String> {
+    let regex_as_glob = |name: &String| {
         let (head, _) = name.split_once(".*")?;
         let is_version = head.ends_with(|letter: char| letter.is_ascii_digit());
         Some(if is_version { head.to_owned() } else { name.replace(".*", "*") })
     };
-    names.iter().cloned().chain(names.iter().filter_map(meant)).collect()
+    names.iter().cloned().chain(names.iter().filter_map(regex_as_glob)).collect()
 }
 
 /// Returns a reader for an integer from `min` to `max` inclusive.
-pub(super) fn count(
-    least: u32,
-    most: u32,
-) -> impl Fn(&mut Reader<'_>, &str, &Node<'_>) -> Option<u32> {
+pub(super) fn integer_reader(
+    min: u32,
+    max: u32,
+) -> impl Fn(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<u32> {
     move |reader, key, node| {
         let DeValue::Integer(number) = node.get_ref() else {
-            reader.wrong_type(key, node, "a number", None);
+            reader.report_wrong_type(key, node, "a number", None);
             return None;
         };
-        let good = |number: &u32| (least..=most).contains(number);
-        let read = u32::from_str_radix(number.as_str(), number.radix()).ok().filter(good);
+        let in_range = |number: &u32| (min..=max).contains(number);
+        let read = u32::from_str_radix(number.as_str(), number.radix()).ok().filter(in_range);
         if read.is_none() {
             let problem = format!("{number} is out of range");
-            reader.complain(Kind::BadValue, key, node, problem, format!("use a number from {least} to {most}"));
+            reader.report_error(
+                ConfigErrorKind::BadValue,
+                key,
+                node,
+                problem,
+                format!("use a number from {min} to {max}"),
+            );
         }
         read
     }
 }
 
-pub(super) fn flag(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<bool> {
+pub(super) fn read_bool(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<bool> {
     let DeValue::Boolean(flag) = node.get_ref() else {
-        reader.wrong_type(key, node, "true or false", None);
+        reader.report_wrong_type(key, node, "true or false", None);
         return None;
     };
     Some(*flag)
@@ -215,42 +238,46 @@ pub(super) fn flag(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Optio
 
 /// Reads `canary.follow`, a group name. An empty string means unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn follow(
+pub(super) fn read_canary_group(
     reader: &mut Reader<'_>,
     key: &str,
-    node: &Node<'_>,
+    node: &TomlNode<'_>,
 ) -> Option<Option<String>> {
-    parsed(reader, key, node, |text| match text {
+    read_parsed(reader, key, node, |text| match text {
         "" => Ok(None),
-        name => group_name(name).map(Some),
+        name => parse_group_name(name).map(Some),
     })
 }
 
 /// Reads `lock.group`: one name or a list of names. The result is sorted and has no duplicates.
-pub(super) fn groups(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Vec<String>> {
-    let parts: Vec<&Node<'_>> = match node.get_ref() {
+pub(super) fn read_lock_groups(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Vec<String>> {
+    let parts: Vec<&TomlNode<'_>> = match node.get_ref() {
         DeValue::Array(array) => array.iter().collect(),
         _ => vec![node],
     };
-    if parts.is_empty() || parts.len() > MOST_GROUPS {
+    if parts.is_empty() || parts.len() > MAX_GROUPS_PER_NODE {
         let problem = format!("names {} groups", parts.len());
-        let help = format!("name at least one and at most {MOST_GROUPS}");
-        reader.complain(Kind::BadValue, key, node, problem, help);
+        let help = format!("name at least one and at most {MAX_GROUPS_PER_NODE}");
+        reader.report_error(ConfigErrorKind::BadValue, key, node, problem, help);
         return None;
     }
     // Read every name before failing, so that all errors are reported.
-    let read: Vec<_> = parts.into_iter().map(|part| group(reader, key, part)).collect();
+    let read: Vec<_> = parts.into_iter().map(|part| read_group_name(reader, key, part)).collect();
     let mut groups = read.into_iter().collect::<Option<Vec<_>>>()?;
     groups.sort();
     groups.dedup();
     Some(groups)
 }
 
-fn group(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
-    parsed(reader, key, node, group_name)
+fn read_group_name(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<String> {
+    read_parsed(reader, key, node, parse_group_name)
 }
 
-fn group_name(text: &str) -> Result<String, Complaint> {
+fn parse_group_name(text: &str) -> Result<String, ValueProblem> {
     if is_group_name(text) {
         return Ok(text.to_owned());
     }
@@ -258,10 +285,14 @@ fn group_name(text: &str) -> Result<String, Complaint> {
     Err((format!("{text:?} is not a valid group name"), Some(help)))
 }
 
-pub(super) fn prefix(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
-    parsed(reader, key, node, |text| {
-        let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        let segment = |segment: &str| !segment.is_empty() && segment.bytes().all(good);
+pub(super) fn read_etcd_prefix(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<String> {
+    read_parsed(reader, key, node, |text| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let segment = |segment: &str| !segment.is_empty() && segment.bytes().all(is_allowed);
         if text.strip_prefix('/').is_some_and(|rest| rest.split('/').all(segment)) {
             return Ok(text.to_owned());
         }
@@ -272,14 +303,14 @@ pub(super) fn prefix(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Opt
 
 /// Reads `channel.name`. An empty string means unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn channel(
+pub(super) fn read_channel_name(
     reader: &mut Reader<'_>,
     key: &str,
-    node: &Node<'_>,
+    node: &TomlNode<'_>,
 ) -> Option<Option<String>> {
-    parsed(reader, key, node, |text| match text {
+    read_parsed(reader, key, node, |text| match text {
         "" => Ok(None),
-        name if plain(name) => Ok(Some(name.to_owned())),
+        name if is_safe_name(name) => Ok(Some(name.to_owned())),
         name => {
             let help = "write a name such as \"stable\"".to_owned();
             Err((format!("{name:?} is not a valid channel name"), Some(help)))
@@ -288,8 +319,12 @@ pub(super) fn channel(
 }
 
 /// Reads `channel.omaha_app`. An empty string means unset.
-pub(super) fn application(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<String> {
-    parsed(reader, key, node, |text| {
+pub(super) fn read_omaha_app_id(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<String> {
+    read_parsed(reader, key, node, |text| {
         if text.bytes().all(|byte| byte.is_ascii_graphic()) && text.len() <= 255 {
             return Ok(text.to_owned());
         }
@@ -300,12 +335,12 @@ pub(super) fn application(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -
 
 /// Reads the version range `channel.within`. An empty string allows all versions.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn within(
+pub(super) fn read_version_range(
     reader: &mut Reader<'_>,
     key: &str,
-    node: &Node<'_>,
+    node: &TomlNode<'_>,
 ) -> Option<Option<VersionReq>> {
-    parsed(reader, key, node, |text| {
+    read_parsed(reader, key, node, |text| {
         if text.is_empty() {
             return Ok(None);
         }
@@ -318,8 +353,12 @@ pub(super) fn within(
 
 /// Reads an absolute path. An empty string means unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn file(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<PathBuf>> {
-    parsed(reader, key, node, |text| match Path::new(text) {
+pub(super) fn read_optional_path(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Option<PathBuf>> {
+    read_parsed(reader, key, node, |text| match Path::new(text) {
         _ if text.is_empty() => Ok(None),
         path if path.is_absolute() && !text.contains(char::is_control) => Ok(Some(path.into())),
         _ => {
@@ -331,8 +370,12 @@ pub(super) fn file(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Optio
 
 /// Reads `download.limit`. An empty string means unlimited.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn rate(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<Rate>> {
-    parsed(reader, key, node, |text| {
+pub(super) fn read_rate_limit(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Option<Rate>> {
+    read_parsed(reader, key, node, |text| {
         if text.is_empty() {
             return Ok(None);
         }
@@ -343,11 +386,17 @@ pub(super) fn rate(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Optio
 
 /// Reads `etcd.user`. An empty string means unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn user(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Option<Option<String>> {
-    parsed(reader, key, node, |text| {
-        let odd = |letter: char| letter.is_whitespace() || letter.is_control() || letter == ':';
-        if text.contains(odd) {
-            let help = "write only the user name; the password belongs in etcd.password_file".to_owned();
+pub(super) fn read_etcd_user(
+    reader: &mut Reader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Option<String>> {
+    read_parsed(reader, key, node, |text| {
+        let is_invalid =
+            |letter: char| letter.is_whitespace() || letter.is_control() || letter == ':';
+        if text.contains(is_invalid) {
+            let help =
+                "write only the user name; the password belongs in etcd.password_file".to_owned();
             return Err((format!("{text:?} is not a valid etcd user name"), Some(help)));
         }
         Ok((!text.is_empty()).then(|| text.to_owned()))
@@ -355,7 +404,7 @@ pub(super) fn user(reader: &mut Reader<'_>, key: &str, node: &Node<'_>) -> Optio
 }
 
 /// Validates a unit or container name that may contain `*`, as in `workloads.ignore`.
-pub(super) fn pattern(text: &str) -> Result<(), Complaint> {
+pub(super) fn check_name_glob(text: &str) -> Result<(), ValueProblem> {
     if !text.is_empty()
         && !text.contains(|letter: char| letter.is_whitespace() || letter.is_control())
     {
@@ -366,13 +415,13 @@ pub(super) fn pattern(text: &str) -> Result<(), Complaint> {
 }
 
 /// Validates one entry of `workloads.users`: a user name that may contain `*`.
-pub(super) fn account(text: &str) -> Result<(), Complaint> {
-    let odd =
+pub(super) fn check_user_glob(text: &str) -> Result<(), ValueProblem> {
+    let is_invalid =
         |letter: char| letter.is_whitespace() || letter.is_control() || ":/,".contains(letter);
     let help = |text: &str| {
         Err((text.to_owned(), Some("write a user's name, such as \"alice\"".to_owned())))
     };
-    if text.is_empty() || text.contains(odd) {
+    if text.is_empty() || text.contains(is_invalid) {
         return help(&format!("{text:?} is not a valid user name"));
     }
     if text == "root" {
@@ -383,8 +432,8 @@ pub(super) fn account(text: &str) -> Result<(), Complaint> {
 
 /// Validates one entry of `containers.pull` or `containers.update`: an image reference that may
 /// contain `*`.
-pub(super) fn image(text: &str) -> Result<(), Complaint> {
-    if pattern(text).is_ok() {
+pub(super) fn check_image_glob(text: &str) -> Result<(), ValueProblem> {
+    if check_name_glob(text).is_ok() {
         return Ok(());
     }
     let help = "write an image reference, such as \"registry.example.com/shop/*\"".to_owned();
@@ -393,8 +442,8 @@ pub(super) fn image(text: &str) -> Result<(), Complaint> {
 
 /// Validates a full unit name that may contain `*`, as in `services.never` and
 /// `services.by_reboot`.
-pub(super) fn unit_pattern(text: &str) -> Result<(), Complaint> {
-    pattern(text)?;
+pub(super) fn check_unit_glob(text: &str) -> Result<(), ValueProblem> {
+    check_name_glob(text)?;
     if text.contains(['.', '*']) {
         return Ok(());
     }
@@ -403,39 +452,39 @@ pub(super) fn unit_pattern(text: &str) -> Result<(), Complaint> {
 }
 
 /// Validates one entry of `hooks.advisory`: `POINT/NAME`, which may contain `*`.
-pub(super) fn hook(text: &str) -> Result<(), Complaint> {
-    let complain = |problem: String, help: String| Err((problem, Some(help)));
-    let points = || Point::ALL.into_iter().map(Point::word).chain(["*"]);
+pub(super) fn check_hook_glob(text: &str) -> Result<(), ValueProblem> {
+    let invalid = |problem: String, help: String| Err((problem, Some(help)));
+    let points = || HookPoint::ALL.into_iter().map(HookPoint::name).chain(["*"]);
     let Some((point, name)) = text.split_once('/') else {
         let help = "write POINT/NAME, such as \"pre-apply/10-pool\"".to_owned();
-        return complain(format!("{text:?} does not name a hook"), help);
+        return invalid(format!("{text:?} does not name a hook"), help);
     };
     if !points().any(|known| known == point) {
-        let help = format!("expected one of {}", suggest::listed(points()));
-        return complain(format!("unknown hook point {point:?} in {text:?}"), help);
+        let help = format!("expected one of {}", suggest::format_alternatives(points()));
+        return invalid(format!("unknown hook point {point:?} in {text:?}"), help);
     }
     if name.is_empty() || name.contains(|c: char| !c.is_ascii_alphanumeric() && !"._-*".contains(c))
     {
         let help = "write the hook's file name after the \"/\"; \"*\" is a wildcard".to_owned();
-        return complain(format!("{text:?} does not name a hook"), help);
+        return invalid(format!("{text:?} does not name a hook"), help);
     }
     Ok(())
 }
 
 /// Validates one entry of `hooks.timeouts`: `POINT/NAME=DURATION`.
-pub(super) fn hook_timeout(text: &str) -> Result<(), Complaint> {
-    const LONGEST: Duration = Duration::from_secs(24 * 3600);
+pub(super) fn check_hook_timeout(text: &str) -> Result<(), ValueProblem> {
+    const MAX_HOOK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
     let help =
         || Some("write \"pre-apply/10-pool=20m\"; at least \"1s\", at most \"1d\"".to_owned());
-    hook(text.split_once('=').map_or(text, |(name, _)| name))?;
-    match limit_of(text) {
-        Some((_, limit)) if limit >= Duration::from_secs(1) && limit <= LONGEST => Ok(()),
+    check_hook_glob(text.split_once('=').map_or(text, |(name, _)| name))?;
+    match parse_hook_timeout(text) {
+        Some((_, limit)) if limit >= Duration::from_secs(1) && limit <= MAX_HOOK_TIMEOUT => Ok(()),
         Some(_) | None => Err((format!("{text:?} is not a valid hook timeout"), help())),
     }
 }
 
 /// Splits `POINT/NAME=DURATION` into the hook glob and its timeout.
-pub(super) fn limit_of(text: &str) -> Option<(String, Duration)> {
+pub(super) fn parse_hook_timeout(text: &str) -> Option<(String, Duration)> {
     let (name, limit) = text.split_once('=')?;
     Some((name.to_owned(), duration::parse(limit.trim()).ok()?))
 }

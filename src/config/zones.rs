@@ -12,10 +12,10 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use super::suggest;
 
 /// The time zone database, from the Debian package `tzdata`.
-const DATABASE: &str = "/usr/share/zoneinfo";
+const ZONEINFO_DIR: &str = "/usr/share/zoneinfo";
 
 /// A generous size limit for `/etc/localtime`: real zone files are only a few kilobytes.
-const LARGEST_ZONE_FILE: u64 = 1 << 20;
+const MAX_ZONE_FILE_SIZE: u64 = 1 << 20;
 
 /// The machine's time zone, and how it was determined.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct SystemZone {
 /// Falls back to UTC, and then gives the reason in `origin`.
 #[must_use]
 pub fn system_zone(root: &Path) -> SystemZone {
-    Zones::new(root).system().clone()
+    ZoneResolver::new(root).system().clone()
 }
 
 /// Returns a time zone's IANA name for display, or `unnamed`.
@@ -45,7 +45,7 @@ pub(super) fn zone_name(zone: &TimeZone) -> String {
 pub(super) enum UnknownZone {
     #[error("remove time_zone to use the machine's own zone")]
     Local,
-    #[error("there are no time zones in {DATABASE}: install tzdata")]
+    #[error("there are no time zones in {ZONEINFO_DIR}: install tzdata")]
     NoDatabase,
     #[error("did you mean \"{0}\"?")]
     Similar(String),
@@ -58,34 +58,34 @@ pub(super) enum UnknownZone {
 
 /// Looks up time zones. Files are read only on first use, because most nodes have no maintenance
 /// windows.
-pub(super) struct Zones {
+pub(super) struct ZoneResolver {
     root: PathBuf,
     database: OnceCell<Option<TimeZoneDatabase>>,
     system: OnceCell<SystemZone>,
 }
 
-impl Zones {
+impl ZoneResolver {
     pub(super) fn new(root: &Path) -> Self {
         Self { root: root.to_owned(), database: OnceCell::new(), system: OnceCell::new() }
     }
 
     /// Returns the time zone with the given IANA name.
-    pub(super) fn named(&self, name: &str) -> Result<TimeZone, UnknownZone> {
+    pub(super) fn resolve(&self, name: &str) -> Result<TimeZone, UnknownZone> {
         if ["local", "localtime", "system"].contains(&name.to_ascii_lowercase().as_str()) {
             return Err(UnknownZone::Local);
         }
-        if let Some(zone) = self.find(name).filter(|_| !is_copy(name)) {
+        if let Some(zone) = self.find(name).filter(|_| !is_duplicate_zone(name)) {
             return Ok(zone);
         }
         let Some(database) = self.database() else {
             return Err(UnknownZone::NoDatabase);
         };
-        Err(Self::help(name, database))
+        Err(Self::suggest_zone(name, database))
     }
 
     /// Returns the machine's time zone, detecting it on first use.
     pub(super) fn system(&self) -> &SystemZone {
-        self.system.get_or_init(|| self.find_system())
+        self.system.get_or_init(|| self.detect_system_zone())
     }
 
     fn find(&self, name: &str) -> Option<TimeZone> {
@@ -97,21 +97,21 @@ impl Zones {
     }
 
     fn database(&self) -> Option<&TimeZoneDatabase> {
-        self.database.get_or_init(|| TimeZoneDatabase::from_dir(DATABASE).ok()).as_ref()
+        self.database.get_or_init(|| TimeZoneDatabase::from_dir(ZONEINFO_DIR).ok()).as_ref()
     }
 
-    fn help(name: &str, database: &TimeZoneDatabase) -> UnknownZone {
+    fn suggest_zone(name: &str, database: &TimeZoneDatabase) -> UnknownZone {
         let names: Vec<String> = database.available().map(|known| known.to_string()).collect();
-        let names = || names.iter().map(String::as_str).filter(|name| !is_copy(name));
+        let names = || names.iter().map(String::as_str).filter(|name| !is_duplicate_zone(name));
         let city = |full: &str| full.rsplit('/').next().unwrap_or_default().to_lowercase();
         let by_city = names().find(|full| city(full) == city(name));
-        match suggest::nearest(name, names()).or(by_city) {
+        match suggest::closest_match(name, names()).or(by_city) {
             Some(known) => UnknownZone::Similar(known.to_owned()),
             None => UnknownZone::NothingSimilar,
         }
     }
 
-    fn find_system(&self) -> SystemZone {
+    fn detect_system_zone(&self) -> SystemZone {
         let link = self.root.join("etc/localtime");
         let named = fs::read_link(&link).ok().and_then(|target| {
             let target = target.to_str()?;
@@ -138,8 +138,8 @@ impl Zones {
 /// Reads a time zone directly from a zone file, for an `/etc/localtime` that does not link to a
 /// named zone.
 fn read_zone_file(path: &Path) -> io::Result<TimeZone> {
-    let found = fs::metadata(path)?;
-    if !found.is_file() || found.len() > LARGEST_ZONE_FILE {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_file() || metadata.len() > MAX_ZONE_FILE_SIZE {
         return Err(io::Error::other("it is not a time zone file"));
     }
     let data = fs::read(path)?;
@@ -148,7 +148,7 @@ fn read_zone_file(path: &Path) -> io::Result<TimeZone> {
 
 /// Returns whether `name` is one of the database's duplicate entries (`posix/`, `right/`,
 /// `localtime`). Zones in `right/` count leap seconds, so they are several seconds off.
-fn is_copy(name: &str) -> bool {
+fn is_duplicate_zone(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     ["posix/", "right/", "localtime"].iter().any(|prefix| name.starts_with(prefix))
 }

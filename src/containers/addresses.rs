@@ -4,48 +4,51 @@
 use std::{collections::HashMap, time::Duration};
 
 use bollard::{models::EndpointSettings, query_parameters::KillContainerOptionsBuilder};
-use lockkeeper_core::workloads::address::{Place, holder};
+use lockkeeper_core::workloads::address::{NetworkAttachment, find_address_holder};
 use tokio::time::{Instant, sleep};
 
-use super::{Client, error::ContainerError};
+use super::{EngineClient, error::ContainerError};
 
 /// How often a container is polled while waiting for it to exit.
-const AGAIN: Duration = Duration::from_millis(200);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Client {
+impl EngineClient {
     /// Returns the container that occupies the static IP address of the container `name`, provided
     /// that the occupant has no static address itself.
-    pub async fn holder_of_address(&self, name: &str) -> Result<Option<String>, ContainerError> {
-        let own = self.look(name).await?.and_then(|answer| answer.network_settings?.networks);
-        let mut places = places(name, own.unwrap_or_default());
-        if places.iter().all(|place| place.fixed.is_none()) {
+    pub async fn find_address_holder(&self, name: &str) -> Result<Option<String>, ContainerError> {
+        let own_networks =
+            self.inspect_raw(name).await?.and_then(|response| response.network_settings?.networks);
+        let mut attachments = network_attachments(name, own_networks.unwrap_or_default());
+        if attachments.iter().all(|place| place.static_address.is_none()) {
             return Ok(None);
         }
-        for row in self.list(&["running"]).await? {
+        for row in self.list_by_status(&["running"]).await? {
             let Some(other) = row.names.and_then(|names| names.into_iter().next()) else {
                 continue;
             };
             let networks = row.network_settings.and_then(|settings| settings.networks);
-            places
-                .extend(self::places(other.trim_start_matches('/'), networks.unwrap_or_default()));
+            attachments.extend(self::network_attachments(
+                other.trim_start_matches('/'),
+                networks.unwrap_or_default(),
+            ));
         }
-        Ok(holder(&places, name).map(str::to_owned))
+        Ok(find_address_holder(&attachments, name).map(str::to_owned))
     }
 }
 
-impl Client {
+impl EngineClient {
     /// Sends a container its stop signal, waits up to `timeout`, and returns whether the container
     /// has exited. Unlike [`Self::stop`], this never escalates to `SIGKILL`, and the engine does
     /// not treat the container as manually stopped.
-    pub async fn end(&self, name: &str, limit: Duration) -> Result<bool, ContainerError> {
-        let deadline = Instant::now() + limit;
-        let config = self.look(name).await?.and_then(|answer| answer.config);
+    pub async fn terminate(&self, name: &str, timeout: Duration) -> Result<bool, ContainerError> {
+        let deadline = Instant::now() + timeout;
+        let config = self.inspect_raw(name).await?.and_then(|response| response.config);
         let signal = config.and_then(|config| config.stop_signal);
         let signal = signal.filter(|signal| !signal.is_empty());
         let signal = signal.as_deref().unwrap_or("SIGTERM");
         let options = KillContainerOptionsBuilder::new().signal(signal).build();
-        let asked = self.api.kill_container(name, Some(options)).await;
-        asked.map_err(self.failed(&format!("terminate {name}")))?;
+        let result = self.api.kill_container(name, Some(options)).await;
+        result.map_err(self.request_error(&format!("terminate {name}")))?;
         loop {
             if !self.inspect(name).await?.is_some_and(|now| now.running || now.restarting) {
                 return Ok(true);
@@ -53,18 +56,21 @@ impl Client {
             if Instant::now() >= deadline {
                 return Ok(false);
             }
-            sleep(AGAIN).await;
+            sleep(EXIT_POLL_INTERVAL).await;
         }
     }
 }
 
-fn places(container: &str, networks: HashMap<String, EndpointSettings>) -> Vec<Place> {
-    let said = |text: Option<String>| text.filter(|text| !text.is_empty());
-    let place = |(network, settings): (String, EndpointSettings)| Place {
+fn network_attachments(
+    container: &str,
+    networks: HashMap<String, EndpointSettings>,
+) -> Vec<NetworkAttachment> {
+    let non_empty = |text: Option<String>| text.filter(|text| !text.is_empty());
+    let attachment = |(network, settings): (String, EndpointSettings)| NetworkAttachment {
         container: container.to_owned(),
         network,
-        fixed: said(settings.ipam_config.and_then(|config| config.ipv4_address)),
-        address: said(settings.ip_address),
+        static_address: non_empty(settings.ipam_config.and_then(|config| config.ipv4_address)),
+        address: non_empty(settings.ip_address),
     };
-    networks.into_iter().map(place).collect()
+    networks.into_iter().map(attachment).collect()
 }

@@ -20,42 +20,42 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     error::chain,
     workloads::{
-        container::Compose,
-        orphan::strangers,
+        container::ComposeLabels,
+        orphan::unknown_namespace_owners,
         owner,
-        record::{Container, Engine, Health, Policy, Stopped},
+        record::{Container, ContainerHealth, Engine, RestartPolicy, StoppedContainer},
     },
 };
 use lockkeeper_systemd::restore_policies;
 
-use super::{error::ContainerError, foreign};
+use super::{error::ContainerError, podman_compat};
 
 /// The timeout for API requests. It allows for a socket-activated Docker that has to start first.
-const READING: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for starting or stopping one container.
-const STARTING: Duration = Duration::from_secs(120);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How many more times a container is inspected while Podman reports that it is still exiting.
-const ENDING: usize = 10;
-const AGAIN: Duration = Duration::from_millis(200);
+const MAX_EXIT_POLLS: usize = 10;
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A connection to Docker or Podman.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct EngineClient {
     engine: Engine,
     socket: PathBuf,
     pub(super) api: Docker,
 }
 
-impl Client {
+impl EngineClient {
     /// Connects and negotiates an API version. No fixed version works everywhere: Debian 12's
     /// Docker supports at most 1.41, and Docker 29 requires at least 1.44.
     pub(super) async fn connect(engine: Engine, socket: &Path) -> Result<Self, ContainerError> {
         let path = socket.to_string_lossy();
-        let api = Docker::connect_with_unix(&path, READING.as_secs(), API_DEFAULT_VERSION);
-        let api = api.map_err(|source| ContainerError::Silent { engine, source })?;
+        let api = Docker::connect_with_unix(&path, REQUEST_TIMEOUT.as_secs(), API_DEFAULT_VERSION);
+        let api = api.map_err(|source| ContainerError::Unreachable { engine, source })?;
         let api = api.negotiate_version().await;
-        let api = api.map_err(|source| ContainerError::Silent { engine, source })?;
+        let api = api.map_err(|source| ContainerError::Unreachable { engine, source })?;
         Ok(Self { engine, socket: socket.to_owned(), api })
     }
 
@@ -70,20 +70,23 @@ impl Client {
         &self.socket
     }
 
-    pub async fn running(&self) -> Result<Vec<Container>, ContainerError> {
-        let rows = self.list(&["running"]).await?;
+    pub async fn list_running(&self) -> Result<Vec<Container>, ContainerError> {
+        let rows = self.list_by_status(&["running"]).await?;
         let ids: Vec<&str> = rows.iter().filter_map(|row| row.id.as_deref()).collect();
         self.inspect_all(&ids).await
     }
 
     /// Sets `missing_namespace_owner` on each running container that shares a namespace with a
     /// removed container.
-    pub(super) async fn note_lacks(&self, running: &mut [Container]) -> Result<(), ContainerError> {
+    pub(super) async fn mark_orphans(
+        &self,
+        running: &mut [Container],
+    ) -> Result<(), ContainerError> {
         let known: Vec<String> = running.iter().map(|container| container.id.clone()).collect();
         for container in running {
-            for join in strangers(&container.joins, &known) {
-                if self.look(join).await?.is_none() {
-                    container.lacks = Some(join.clone());
+            for join in unknown_namespace_owners(&container.shares_with, &known) {
+                if self.inspect_raw(join).await?.is_none() {
+                    container.missing_namespace_owner = Some(join.clone());
                 }
             }
         }
@@ -91,16 +94,16 @@ impl Client {
     }
 
     /// Lists the containers that exist but are not running.
-    pub async fn stopped(&self) -> Result<Vec<Stopped>, ContainerError> {
+    pub async fn list_stopped(&self) -> Result<Vec<StoppedContainer>, ContainerError> {
         // Paused containers count as stopped, because an engine may also run them again after a
         // boot.
-        let rows = self.list(&["created", "exited", "paused"]).await?;
+        let rows = self.list_by_status(&["created", "exited", "paused"]).await?;
         let names = rows.into_iter().filter_map(|row| row.names?.into_iter().next());
         let engine = self.engine;
-        Ok(names.map(|name| Stopped { engine, name: without_slash(&name) }).collect())
+        Ok(names.map(|name| StoppedContainer { engine, name: without_slash(&name) }).collect())
     }
 
-    pub(super) async fn list(
+    pub(super) async fn list_by_status(
         &self,
         states: &[&str],
     ) -> Result<Vec<ContainerSummary>, ContainerError> {
@@ -109,44 +112,48 @@ impl Client {
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         match self.api.list_containers(Some(options)).await {
             Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
-                let rows = foreign::list(&self.socket, &serde_json::json!(filters)).await;
-                rows.ok_or_else(|| self.failed("list")(error))
+                let rows = podman_compat::list(&self.socket, &serde_json::json!(filters)).await;
+                rows.ok_or_else(|| self.request_error("list")(error))
             }
-            rows => rows.map_err(self.failed("list")),
+            rows => rows.map_err(self.request_error("list")),
         }
     }
 
     /// Inspects a container by name or id. Returns `None` if the container does not exist.
     pub async fn inspect(&self, name: &str) -> Result<Option<Container>, ContainerError> {
-        Ok(self.look(name).await?.map(|answer| container(self.engine, answer)))
+        Ok(self
+            .inspect_raw(name)
+            .await?
+            .map(|response| container_from_response(self.engine, response)))
     }
 
     /// Returns the engine's raw inspect response for a container name or id, or `None` if the
     /// container does not exist.
-    pub(super) async fn look(
+    pub(super) async fn inspect_raw(
         &self,
         name: &str,
     ) -> Result<Option<ContainerInspectResponse>, ContainerError> {
-        let mut looks = 0;
+        let mut polls = 0;
         loop {
             match self.api.inspect_container(name, None).await {
-                Ok(answer) => return Ok(Some(answer)),
+                Ok(response) => return Ok(Some(response)),
                 Err(ApiError::DockerResponseServerError { status_code: 404, .. }) => {
                     return Ok(None);
                 }
                 Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
-                    let (answer, ending) = foreign::inspect(&self.socket, name)
-                        .await
-                        .ok_or_else(|| self.failed(&format!("inspect {name}"))(error))?;
+                    let (response, is_exiting) =
+                        podman_compat::inspect(&self.socket, name)
+                            .await
+                            .ok_or_else(|| self.request_error(&format!("inspect {name}"))(error))?;
                     // The container is about to exit, but some Podman versions never report that,
                     // so the polling is limited.
-                    if !ending || looks == ENDING {
-                        return Ok(Some(answer));
+                    if !is_exiting || polls == MAX_EXIT_POLLS {
+                        return Ok(Some(response));
                     }
-                    looks += 1;
-                    tokio::time::sleep(AGAIN).await;
+                    polls += 1;
+                    tokio::time::sleep(EXIT_POLL_INTERVAL).await;
                 }
-                Err(error) => return Err(self.failed(&format!("inspect {name}"))(error)),
+                Err(error) => return Err(self.request_error(&format!("inspect {name}"))(error)),
             }
         }
     }
@@ -164,34 +171,34 @@ impl Client {
 
     /// Starts an existing container. Does nothing if the container is already running.
     pub async fn start(&self, name: &str) -> Result<(), ContainerError> {
-        let api = self.api.clone().with_timeout(STARTING);
-        api.start_container(name, None).await.map_err(self.failed(&format!("start {name}")))
+        let api = self.api.clone().with_timeout(START_STOP_TIMEOUT);
+        api.start_container(name, None).await.map_err(self.request_error(&format!("start {name}")))
     }
 
     /// Stops a container, allowing it its configured stop timeout. Does nothing if the container is
     /// not running.
     pub async fn stop(&self, name: &str) -> Result<(), ContainerError> {
-        let api = self.api.clone().with_timeout(STARTING);
-        api.stop_container(name, None).await.map_err(self.failed(&format!("stop {name}")))
+        let api = self.api.clone().with_timeout(START_STOP_TIMEOUT);
+        api.stop_container(name, None).await.map_err(self.request_error(&format!("stop {name}")))
     }
 
     /// Removes a stopped container, but keeps its volumes.
     pub async fn remove(&self, name: &str) -> Result<(), ContainerError> {
         let options = RemoveContainerOptionsBuilder::new().force(false).v(false).build();
         let removed = self.api.remove_container(name, Some(options)).await;
-        removed.map_err(self.failed(&format!("remove {name}")))
+        removed.map_err(self.request_error(&format!("remove {name}")))
     }
 
-    pub(super) fn failed(&self, what: &str) -> impl FnOnce(ApiError) -> ContainerError {
-        let (engine, what) = (self.engine, what.to_owned());
-        move |source| ContainerError::Request { engine, what, source }
+    pub(super) fn request_error(&self, action: &str) -> impl FnOnce(ApiError) -> ContainerError {
+        let (engine, action) = (self.engine, action.to_owned());
+        move |source| ContainerError::Request { engine, action, source }
     }
 }
 
 impl ContainerError {
     /// Returns the engine's own error message if there is one, and otherwise the full error chain.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn engine_message(&self) -> String {
         match self {
             Self::Request {
                 source: ApiError::DockerResponseServerError { message, .. }, ..
@@ -202,66 +209,67 @@ impl ContainerError {
 }
 
 /// Converts the engine's inspect response to a [`Container`].
-fn container(engine: Engine, answer: ContainerInspectResponse) -> Container {
-    let state = answer.state.unwrap_or_default();
-    let config = answer.config.unwrap_or_default();
-    let host = answer.host_config.unwrap_or_default();
+fn container_from_response(engine: Engine, response: ContainerInspectResponse) -> Container {
+    let state = response.state.unwrap_or_default();
+    let config = response.config.unwrap_or_default();
+    let host = response.host_config.unwrap_or_default();
     let labels = config.labels.unwrap_or_default();
-    let name = without_slash(&answer.name.unwrap_or_default());
+    let name = without_slash(&response.name.unwrap_or_default());
     let paused = state.paused.unwrap_or_default();
     let restarting = state.restarting.unwrap_or_default();
-    let (start_period, starting_for) = patience(config.healthcheck.as_ref());
-    let words = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let (start_period, starting_for) = health_check_timing(config.healthcheck.as_ref());
+    let label_pairs = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let network = host.network_mode.as_deref().unwrap_or_default();
     // Engines report the year 1 as the finish time of a container that has never exited.
-    let moment = |text: Option<String>| {
+    let parse_time = |text: Option<String>| {
         text.and_then(|text| text.parse::<Timestamp>().ok()).filter(|at| at.as_second() > 0)
     };
     Container {
-        starter: owner::of_container(words, network),
+        starter: owner::detect_container_starter(label_pairs, network),
         engine,
-        id: answer.id.unwrap_or_default(),
-        restore_policy: restore_policies::of_labels(
+        id: response.id.unwrap_or_default(),
+        restore_policy: restore_policies::from_labels(
             &format!("container {name} ({engine})"),
             &labels,
         ),
-        compose: compose(&labels),
-        joins: joins(&host),
-        lacks: None,
-        ports: ports(&host),
+        compose: parse_compose_labels(&labels),
+        shares_with: referenced_containers(&host),
+        missing_namespace_owner: None,
+        ports: published_ports(&host),
         name,
         image: config.image.unwrap_or_default(),
-        policy: policy(host.restart_policy.and_then(|policy| policy.name)),
+        policy: restart_policy(host.restart_policy.and_then(|policy| policy.name)),
         unit: labels.get("PODMAN_SYSTEMD_UNIT").filter(|unit| !unit.is_empty()).cloned(),
         removes_itself: host.auto_remove.unwrap_or_default(),
         status: state.status.map(|status| status.to_string()).unwrap_or_default(),
         running: state.running.unwrap_or_default() && !paused && !restarting,
         restarting,
-        health: health(&state),
+        health: health_status(&state),
         start_period,
-        starting_for,
-        command: answer.path.into_iter().chain(answer.args.unwrap_or_default()).collect(),
-        created: answer.created.and_then(|text| text.parse::<Timestamp>().ok()),
+        max_starting_time: starting_for,
+        command: response.path.into_iter().chain(response.args.unwrap_or_default()).collect(),
+        created: response.created.and_then(|text| text.parse::<Timestamp>().ok()),
         exit_code: state.exit_code.unwrap_or_default(),
         error: match state.error {
             _ if state.oom_killed == Some(true) => "it ran out of memory".to_owned(),
             error => error.unwrap_or_default(),
         },
-        restarts: answer.restart_count.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
-        started: moment(state.started_at),
-        finished: moment(state.finished_at),
+        restarts: response.restart_count.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
+        started: parse_time(state.started_at),
+        finished: parse_time(state.finished_at),
     }
 }
 
 /// Returns the host ports that a container publishes, or `any` if it uses the host network.
-fn ports(host: &HostConfig) -> Vec<String> {
+fn published_ports(host: &HostConfig) -> Vec<String> {
     if host.network_mode.as_deref() == Some("host") {
         return vec!["any".to_owned()];
     }
-    let bindings = host.port_bindings.iter().flatten().filter_map(|(_, places)| places.as_ref());
+    let bindings =
+        host.port_bindings.iter().flatten().filter_map(|(_, bindings)| bindings.as_ref());
     let mut ports: Vec<String> = bindings
         .flatten()
-        .filter_map(|place| place.host_port.clone())
+        .filter_map(|binding| binding.host_port.clone())
         .filter(|port| !matches!(port.as_str(), "" | "0"))
         .collect();
     ports.sort_unstable();
@@ -272,14 +280,14 @@ fn ports(host: &HostConfig) -> Vec<String> {
 /// Returns the start period of a container's health check, and the longest time that the engine may
 /// need to determine the container's health. Unset values get the defaults that Docker and Podman
 /// share.
-fn patience(check: Option<&HealthConfig>) -> (Duration, Duration) {
-    let said = |nanos: Option<i64>| nanos.and_then(|nanos| u64::try_from(nanos).ok());
-    let time = |nanos, default| match said(nanos) {
+fn health_check_timing(check: Option<&HealthConfig>) -> (Duration, Duration) {
+    let non_negative = |nanos: Option<i64>| nanos.and_then(|nanos| u64::try_from(nanos).ok());
+    let time = |nanos, default| match non_negative(nanos) {
         None | Some(0) => Duration::from_secs(default),
         Some(nanos) => Duration::from_nanos(nanos),
     };
     let Some(check) = check else { return (Duration::ZERO, Duration::ZERO) };
-    let tries = said(check.retries).filter(|tries| *tries > 0).unwrap_or(3);
+    let tries = non_negative(check.retries).filter(|tries| *tries > 0).unwrap_or(3);
     let tries = u32::try_from(tries).unwrap_or(u32::MAX);
     let once = time(check.interval, 30).saturating_add(time(check.timeout, 30));
     let start_period = time(check.start_period, 0);
@@ -295,14 +303,14 @@ fn without_slash(name: &str) -> String {
 
 /// Reads a container's Compose labels. Compose and podman-compose use the same labels, but older
 /// versions omit `depends_on`.
-fn compose(labels: &HashMap<String, String>) -> Option<Compose> {
+fn parse_compose_labels(labels: &HashMap<String, String>) -> Option<ComposeLabels> {
     let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).map(String::as_str);
-    Some(Compose::new(label("project")?, label("service")?, label("depends_on")))
+    Some(ComposeLabels::new(label("project")?, label("service")?, label("depends_on")))
 }
 
 /// Returns the containers that must exist before this container starts, because it shares their
 /// namespaces, uses their volumes or is linked to them.
-fn joins(host: &HostConfig) -> Vec<String> {
+fn referenced_containers(host: &HostConfig) -> Vec<String> {
     let modes = [&host.network_mode, &host.ipc_mode, &host.pid_mode];
     let shared = modes.into_iter().filter_map(|mode| mode.as_deref()?.strip_prefix("container:"));
     let first = |text: &String| without_slash(text.split(':').next().unwrap_or_default());
@@ -311,21 +319,21 @@ fn joins(host: &HostConfig) -> Vec<String> {
     shared.map(str::to_owned).chain(volumes).chain(links).collect()
 }
 
-fn policy(name: Option<RestartPolicyNameEnum>) -> Policy {
+fn restart_policy(name: Option<RestartPolicyNameEnum>) -> RestartPolicy {
     match name {
-        None | Some(RestartPolicyNameEnum::EMPTY | RestartPolicyNameEnum::NO) => Policy::No,
-        Some(RestartPolicyNameEnum::ON_FAILURE) => Policy::OnFailure,
-        Some(RestartPolicyNameEnum::UNLESS_STOPPED) => Policy::UnlessStopped,
-        Some(RestartPolicyNameEnum::ALWAYS) => Policy::Always,
+        None | Some(RestartPolicyNameEnum::EMPTY | RestartPolicyNameEnum::NO) => RestartPolicy::No,
+        Some(RestartPolicyNameEnum::ON_FAILURE) => RestartPolicy::OnFailure,
+        Some(RestartPolicyNameEnum::UNLESS_STOPPED) => RestartPolicy::UnlessStopped,
+        Some(RestartPolicyNameEnum::ALWAYS) => RestartPolicy::Always,
     }
 }
 
-fn health(state: &ContainerState) -> Health {
+fn health_status(state: &ContainerState) -> ContainerHealth {
     match state.health.as_ref().and_then(|health| health.status) {
-        None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => Health::Unchecked,
-        Some(HealthStatusEnum::STARTING) => Health::Starting,
-        Some(HealthStatusEnum::HEALTHY) => Health::Healthy,
-        Some(HealthStatusEnum::UNHEALTHY) => Health::Unhealthy,
+        None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => ContainerHealth::Unchecked,
+        Some(HealthStatusEnum::STARTING) => ContainerHealth::Starting,
+        Some(HealthStatusEnum::HEALTHY) => ContainerHealth::Healthy,
+        Some(HealthStatusEnum::UNHEALTHY) => ContainerHealth::Unhealthy,
     }
 }
 
@@ -334,76 +342,80 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use lockkeeper_core::workloads::{
-        container::Until,
-        restore_policy::{Restore, RestorePolicy},
+        container::DependencyCondition,
+        restore_policy::{RestoreMode, RestorePolicy},
     };
 
     use super::*;
 
     /// Parses an abbreviated JSON inspect response into a [`Container`].
-    fn inspected(text: &str) -> Container {
-        container(Engine::Docker, serde_json::from_str(text).unwrap())
+    fn parse_container(text: &str) -> Container {
+        container_from_response(Engine::Docker, serde_json::from_str(text).unwrap())
     }
 
     #[test]
-    fn labels_say_what_a_container_depends_on_and_wishes() {
-        let web = inspected(
+    fn labels_provide_dependencies_and_restore_mode() {
+        let web = parse_container(
             r#"{"Id":"0a1b","Name":"/shop-web-1","State":{"Status":"running","Running":true},
             "Config":{"Image":"web","Labels":{"lockkeeper.restore":"best-effort",
             "com.docker.compose.project":"shop","com.docker.compose.service":"web",
             "com.docker.compose.depends_on":"db:service_healthy:false"}}}"#,
         );
         assert_eq!((web.name.as_str(), web.id.as_str()), ("shop-web-1", "0a1b"));
-        assert_eq!(web.restore_policy.restore(), Restore::BestEffort);
+        assert_eq!(web.restore_policy.effective_mode(), RestoreMode::BestEffort);
         let compose = web.compose.unwrap();
         assert_eq!((compose.project.as_str(), compose.service.as_str()), ("shop", "web"));
-        assert_eq!(compose.depends_on[0].until, Until::Healthy);
-        let plain = inspected(r#"{"Name":"plain","Config":{}}"#);
+        assert_eq!(compose.depends_on[0].until, DependencyCondition::Healthy);
+        let plain = parse_container(r#"{"Name":"plain","Config":{}}"#);
         assert!(
             plain.compose.is_none()
-                && plain.joins.is_empty()
+                && plain.shares_with.is_empty()
                 && plain.restore_policy == RestorePolicy::default()
         );
     }
 
     #[test]
-    fn what_a_container_shares_with_others_is_found() {
-        let joined = inspected(
+    fn shared_namespaces_volumes_and_links_are_detected() {
+        let joined = parse_container(
             r#"{"Name":"/b","HostConfig":{"NetworkMode":"container:0a1b","IpcMode":"private",
             "PidMode":"container:pid-of","VolumesFrom":["data:ro"],"Links":["/db:/b/database"]}}"#,
         );
-        assert_eq!(joined.joins, ["0a1b", "pid-of", "data", "db"]);
-        let own = inspected(r#"{"Name":"/b","HostConfig":{"NetworkMode":"bridge","Links":null}}"#);
-        assert!(own.joins.is_empty());
+        assert_eq!(joined.shares_with, ["0a1b", "pid-of", "data", "db"]);
+        let standalone =
+            parse_container(r#"{"Name":"/b","HostConfig":{"NetworkMode":"bridge","Links":null}}"#);
+        assert!(standalone.shares_with.is_empty());
     }
 
     #[tokio::test]
-    async fn a_container_that_is_just_ending_is_looked_at_again() {
+    async fn exiting_container_is_inspected_again() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("engine.sock");
-        let asked = crate::fake::serve(&socket, |request| {
-            static LOOKS: AtomicUsize = AtomicUsize::new(0);
+        let requests = crate::fake::serve(&socket, |request| {
+            static INSPECT_COUNT: AtomicUsize = AtomicUsize::new(0);
             if request.contains("/version") {
                 Some((200, r#"{"ApiVersion":"1.41"}"#))
-            } else if LOOKS.fetch_add(1, Ordering::Relaxed) < 4 {
+            } else if INSPECT_COUNT.fetch_add(1, Ordering::Relaxed) < 4 {
                 Some((200, r#"{"Name":"/web","State":{"Status":"stopped"}}"#))
             } else {
                 Some((200, r#"{"Name":"/web","State":{"Status":"exited","ExitCode":7}}"#))
             }
         });
-        let client = Client::connect(Engine::Podman, &socket).await.unwrap();
+        let client = EngineClient::connect(Engine::Podman, &socket).await.unwrap();
         let seen = client.inspect("web").await.unwrap().unwrap();
         assert_eq!((seen.status.as_str(), seen.exit_code), ("exited", 7));
         // Each inspect request whose response bollard cannot parse is repeated through the Podman
         // fallback.
-        assert_eq!(asked.lock().unwrap().iter().filter(|line| line.contains("/web/")).count(), 5);
+        assert_eq!(
+            requests.lock().unwrap().iter().filter(|line| line.contains("/web/")).count(),
+            5
+        );
     }
 
     #[tokio::test]
-    async fn podmans_own_words_are_understood() {
+    async fn podman_specific_states_are_translated() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("engine.sock");
-        let _asked = crate::fake::serve(&socket, |request| {
+        let _requests = crate::fake::serve(&socket, |request| {
             Some((
                 200,
                 match request {
@@ -420,20 +432,20 @@ mod tests {
                 },
             ))
         });
-        let client = Client::connect(Engine::Podman, &socket).await.unwrap();
+        let client = EngineClient::connect(Engine::Podman, &socket).await.unwrap();
         let web = client.inspect("web").await.unwrap().unwrap();
-        assert!(web.running && web.health == Health::Starting, "{web:?}");
+        assert!(web.running && web.health == ContainerHealth::Starting, "{web:?}");
         let left = client.inspect("left").await.unwrap().unwrap();
         assert!(!left.running && left.status == "exited", "{left:?}");
-        let stopped = Stopped { engine: Engine::Podman, name: "left".to_owned() };
-        assert_eq!(client.stopped().await.unwrap(), [stopped]);
+        let stopped = StoppedContainer { engine: Engine::Podman, name: "left".to_owned() };
+        assert_eq!(client.list_stopped().await.unwrap(), [stopped]);
     }
 
     #[tokio::test]
-    async fn an_engine_that_hangs_is_waited_for_once() {
+    async fn hung_engine_times_out_only_once() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("engine.sock");
-        let asked = crate::fake::serve(&socket, |request| {
+        let requests = crate::fake::serve(&socket, |request| {
             if request.contains("/version") {
                 Some((200, r#"{"ApiVersion":"1.41"}"#))
             } else if request.contains("/containers/gone/") {
@@ -444,13 +456,14 @@ mod tests {
                 None
             }
         });
-        let client = Client::connect(Engine::Docker, &socket).await.unwrap();
+        let client = EngineClient::connect(Engine::Docker, &socket).await.unwrap();
         let seen = client.inspect_all(&["gone", "good"]).await.unwrap();
         assert_eq!(seen.into_iter().map(|c| c.name).collect::<Vec<_>>(), ["good"]);
-        let client = Client { api: client.api.with_timeout(Duration::from_millis(500)), ..client };
+        let client =
+            EngineClient { api: client.api.with_timeout(Duration::from_millis(500)), ..client };
         let error = client.inspect_all(&["a", "b", "c"]).await.unwrap_err();
         assert!(error.to_string().contains("inspect a"), "{error}");
-        let asked = asked.lock().unwrap();
-        assert!(!asked.iter().any(|line| line.contains("/containers/b/")), "{asked:?}");
+        let requests = requests.lock().unwrap();
+        assert!(!requests.iter().any(|line| line.contains("/containers/b/")), "{requests:?}");
     }
 }

@@ -8,85 +8,84 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::container_images::recreate::Service;
-use lockkeeper_host::trust::{Untrusted, trusted, trusted_file};
+use lockkeeper_core::container_images::recreate::ComposeService;
+use lockkeeper_host::trust::{UntrustedFile, trusted_file, trusted_program};
 use lockkeeper_systemd::{
     oneshot::OneshotError,
-    scripts::{self, Order},
+    scripts::{self, ScriptSpec},
 };
 use zbus::Connection;
 
-use super::{Client, error::ContainerError};
+use super::{EngineClient, error::ContainerError};
 
 /// The paths at which Docker searches for its `compose` plugin.
-const PLUGINS: [&str; 4] = [
+const PLUGIN_PATHS: [&str; 4] = [
     "/usr/local/lib/docker/cli-plugins/docker-compose",
     "/usr/local/libexec/docker/cli-plugins/docker-compose",
     "/usr/lib/docker/cli-plugins/docker-compose",
     "/usr/libexec/docker/cli-plugins/docker-compose",
 ];
 /// The paths of the standalone `docker-compose` program.
-const ALONE: [&str; 2] = ["/usr/local/bin/docker-compose", "/usr/bin/docker-compose"];
+const STANDALONE_PATHS: [&str; 2] = ["/usr/local/bin/docker-compose", "/usr/bin/docker-compose"];
 /// The Docker CLI, which runs the Compose plugin.
-const DOCKER: &str = "/usr/bin/docker";
+const DOCKER_CLI: &str = "/usr/bin/docker";
 /// The timeout for Compose commands that only read the project's files.
-const READING: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for `compose up`, which stops the old container and starts a new one.
-const MAKING: Duration = Duration::from_secs(300);
+const RECREATE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Why Compose cannot recreate a service.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ComposeError {
     #[error("Compose is not installed")]
     NotInstalled,
     #[error("its Compose project or service name contains unsupported characters")]
     BadName,
     #[error("none of its Compose files is in the project directory {}", .0.display())]
-    Elsewhere(PathBuf),
+    FilesOutsideProjectDir(PathBuf),
     #[error("{} cannot be read, or refers to other files whose permissions lockkeeper does not check", .0.display())]
-    Includes(PathBuf),
+    NotSelfContained(PathBuf),
     #[error(transparent)]
-    Untrusted(#[from] Untrusted),
+    Untrusted(#[from] UntrustedFile),
     #[error(transparent)]
     Run(#[from] OneshotError),
     #[error("Compose {0}")]
-    Failed(scripts::Complaint),
+    Failed(scripts::ScriptFailure),
     #[error("Compose did not report a configuration hash for the service")]
     NoHash,
     #[error("its Compose files or variables differ from those that it was created with")]
-    Changed,
+    ConfigChanged,
 }
 
 /// The installed variant of Compose, with the path of the program to run.
-enum Program {
+enum ComposeProgram {
     /// The `docker compose` plugin, which is run through the Docker CLI.
     Plugin(PathBuf),
     /// The standalone `docker-compose` program.
-    Alone(PathBuf),
+    Standalone(PathBuf),
 }
 
-impl Client {
+impl EngineClient {
     /// Returns the Compose service that a container belongs to, or `None` if a required label is
     /// missing.
-    pub async fn service(
+    pub async fn compose_service(
         &self,
         container: &str,
         scale: usize,
-    ) -> Result<Option<Service>, ContainerError> {
-        let config = self.look(container).await?.and_then(|answer| answer.config);
+    ) -> Result<Option<ComposeService>, ContainerError> {
+        let config = self.inspect_raw(container).await?.and_then(|response| response.config);
         let labels = config.and_then(|config| config.labels).unwrap_or_default();
-        Ok(of_labels(&labels, scale))
+        Ok(service_from_labels(&labels, scale))
     }
 }
 
-fn of_labels(labels: &HashMap<String, String>, scale: usize) -> Option<Service> {
+fn service_from_labels(labels: &HashMap<String, String>, scale: usize) -> Option<ComposeService> {
     let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).cloned();
     let directory = PathBuf::from(label("project.working_dir")?);
     // Older Compose versions store the file paths as they were typed, so they may be relative.
     let files = label("project.config_files")?;
     let files = files.split(',').map(|file| directory.join(file)).collect();
-    Some(Service {
+    Some(ComposeService {
         project: label("project")?,
         service: label("service")?,
         files,
@@ -99,104 +98,115 @@ fn of_labels(labels: &HashMap<String, String>, scale: usize) -> Option<Service> 
 /// Verifies that Compose would recreate the service with the configuration that it was originally
 /// created with. This fails if the files have changed since, or if the project was started with
 /// different variables.
-pub async fn would_be_the_same(
+pub async fn verify_config_unchanged(
     bus: &Connection,
-    client: &Client,
-    of: &Service,
+    client: &EngineClient,
+    compose: &ComposeService,
 ) -> Result<(), ComposeError> {
-    let said = run(bus, client, of, &["config", "--hash", &of.service], READING).await?;
-    let hash =
-        said.lines().find_map(|line| line.trim().strip_prefix(&*of.service)?.strip_prefix(' '));
+    let output =
+        run_compose(bus, client, compose, &["config", "--hash", &compose.service], QUERY_TIMEOUT)
+            .await?;
+    let hash = output
+        .lines()
+        .find_map(|line| line.trim().strip_prefix(&*compose.service)?.strip_prefix(' '));
     match hash {
-        Some(hash) if hash.trim() == of.hash => Ok(()),
-        Some(_) => Err(ComposeError::Changed),
+        Some(hash) if hash.trim() == compose.hash => Ok(()),
+        Some(_) => Err(ComposeError::ConfigChanged),
         None => Err(ComposeError::NoHash),
     }
 }
 
 /// Recreates the containers of a Compose service if they are out of date. Other services of the
 /// project are not touched, and no image is pulled or built.
-pub async fn up(bus: &Connection, client: &Client, of: &Service) -> Result<(), ComposeError> {
-    let scale = format!("{}={}", of.service, of.scale);
-    let mut words = vec!["up", "--detach", "--no-deps", "--no-build", "--scale", &scale];
+pub async fn recreate_service(
+    bus: &Connection,
+    client: &EngineClient,
+    compose: &ComposeService,
+) -> Result<(), ComposeError> {
+    let scale = format!("{}={}", compose.service, compose.scale);
+    let mut subcommand = vec!["up", "--detach", "--no-deps", "--no-build", "--scale", &scale];
     // Compose 1 has no `--pull` option, and never pulls an image that exists locally.
-    let version = run(bus, client, of, &["version", "--short"], READING).await?;
+    let version = run_compose(bus, client, compose, &["version", "--short"], QUERY_TIMEOUT).await?;
     if !version.trim().trim_start_matches('v').starts_with("1.") {
-        words.extend(["--pull", "never"]);
+        subcommand.extend(["--pull", "never"]);
     }
-    words.push(&of.service);
-    run(bus, client, of, &words, MAKING).await.map(drop)
+    subcommand.push(&compose.service);
+    run_compose(bus, client, compose, &subcommand, RECREATE_TIMEOUT).await.map(drop)
 }
 
 /// Runs Compose on the service's project and returns its output. Refuses to run unless only root
 /// can modify the project's files.
-async fn run(
+async fn run_compose(
     bus: &Connection,
-    client: &Client,
-    of: &Service,
-    words: &[&str],
-    limit: Duration,
+    client: &EngineClient,
+    compose: &ComposeService,
+    subcommand: &[&str],
+    timeout: Duration,
 ) -> Result<String, ComposeError> {
-    check(Path::new("/"), of)?;
-    let (program, plugin) = match program()? {
-        Program::Plugin(program) => (program, true),
-        Program::Alone(program) => (program, false),
+    verify_project_files(Path::new("/"), compose)?;
+    let (program, plugin) = match find_compose_program()? {
+        ComposeProgram::Plugin(program) => (program, true),
+        ComposeProgram::Standalone(program) => (program, false),
     };
     let text = |path: &Path| path.to_string_lossy().into_owned();
-    let directory = text(&of.directory);
-    let files: Vec<String> = of.files.iter().map(|file| text(file)).collect();
+    let directory = text(&compose.directory);
+    let files: Vec<String> = compose.files.iter().map(|file| text(file)).collect();
     let mut arguments = if plugin { vec!["compose"] } else { Vec::new() };
-    arguments.extend(["--project-name", &of.project, "--project-directory", &directory]);
+    arguments.extend(["--project-name", &compose.project, "--project-directory", &directory]);
     arguments.extend(files.iter().flat_map(|file| ["--file", file]));
-    arguments.extend(words);
-    let order = Order {
-        unit: &format!("lockkeeper-compose-{}-{}.service", of.project, of.service),
-        description: &format!("lockkeeper: Compose project {}", of.project),
+    arguments.extend(subcommand);
+    let order = ScriptSpec {
+        unit: &format!("lockkeeper-compose-{}-{}.service", compose.project, compose.service),
+        description: &format!("lockkeeper: Compose project {}", compose.project),
         program: &program,
         arguments: &arguments,
         // Override the Docker CLI's configuration, so that Compose uses the engine whose containers
         // were inspected.
         environment: &[&format!("DOCKER_HOST=unix://{}", client.socket().display())],
         input: &[],
-        limit,
+        limit: timeout,
     };
     let ended = scripts::run(bus, &order).await?;
-    match ended.complaint() {
-        None => Ok(ended.said),
+    match ended.failure() {
+        None => Ok(ended.output),
         Some(complaint) => Err(ComposeError::Failed(complaint)),
     }
 }
 
 /// Verifies that only root can modify the project's Compose files and its `.env` file, and that the
 /// Compose files refer to no others.
-fn check(root: &Path, of: &Service) -> Result<(), ComposeError> {
-    let plain = |word: &str| {
+fn verify_project_files(root: &Path, compose: &ComposeService) -> Result<(), ComposeError> {
+    let is_safe_name = |word: &str| {
         word.starts_with(|c: char| c.is_ascii_alphanumeric())
             && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
     };
-    if !plain(&of.project) || !plain(&of.service) {
+    if !is_safe_name(&compose.project) || !is_safe_name(&compose.service) {
         return Err(ComposeError::BadName);
     }
     // Require a Compose file directly in the project directory, so that checking the file also
     // checks that directory and its parents.
-    if !of.files.iter().any(|file| file.parent() == Some(&of.directory)) {
-        return Err(ComposeError::Elsewhere(of.directory.clone()));
+    if !compose.files.iter().any(|file| file.parent() == Some(&compose.directory)) {
+        return Err(ComposeError::FilesOutsideProjectDir(compose.directory.clone()));
     }
-    let variables = of.directory.join(".env");
+    let variables = compose.directory.join(".env");
     // A dangling `.env` symlink must be checked too.
     let variables = variables.symlink_metadata().is_ok().then_some(&variables);
-    for file in of.files.iter().chain(variables) {
+    for file in compose.files.iter().chain(variables) {
         trusted_file(root, file)?;
     }
-    match of.files.iter().find(|file| !fs::read_to_string(file).is_ok_and(|text| is_whole(&text))) {
-        Some(file) => Err(ComposeError::Includes(file.clone())),
+    match compose
+        .files
+        .iter()
+        .find(|file| !fs::read_to_string(file).is_ok_and(|text| is_self_contained(&text)))
+    {
+        Some(file) => Err(ComposeError::NotSelfContained(file.clone())),
         None => Ok(()),
     }
 }
 
 /// Returns whether a Compose file neither includes another file nor extends services from another
 /// file. The test is textual and conservative: anything that looks like such a key counts.
-fn is_whole(text: &str) -> bool {
+fn is_self_contained(text: &str) -> bool {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let text = lines.collect::<Vec<_>>().join("\n");
     let has = |key: &str| {
@@ -210,15 +220,15 @@ fn is_whole(text: &str) -> bool {
     !has("include") && !extends_others
 }
 
-fn program() -> Result<Program, ComposeError> {
+fn find_compose_program() -> Result<ComposeProgram, ComposeError> {
     let root = Path::new("/");
     let found = |paths: &'static [&str]| paths.iter().map(Path::new).find(|path| path.exists());
-    if let Some(plugin) = found(&PLUGINS) {
-        trusted(root, plugin)?;
-        return Ok(Program::Plugin(trusted(root, Path::new(DOCKER))?));
+    if let Some(plugin) = found(&PLUGIN_PATHS) {
+        trusted_program(root, plugin)?;
+        return Ok(ComposeProgram::Plugin(trusted_program(root, Path::new(DOCKER_CLI))?));
     }
-    match found(&ALONE) {
-        Some(alone) => Ok(Program::Alone(trusted(root, alone)?)),
+    match found(&STANDALONE_PATHS) {
+        Some(standalone) => Ok(ComposeProgram::Standalone(trusted_program(root, standalone)?)),
         None => Err(ComposeError::NotInstalled),
     }
 }
@@ -241,16 +251,17 @@ mod tests {
     }
 
     #[test]
-    fn files_are_taken_from_the_folder_of_the_project() {
-        let files = of_labels(&labels("docker-compose.yml,/etc/shop.yml"), 1).unwrap().files;
+    fn relative_files_are_resolved_against_the_project_directory() {
+        let files =
+            service_from_labels(&labels("docker-compose.yml,/etc/shop.yml"), 1).unwrap().files;
         assert_eq!(files, ["/srv/shop/docker-compose.yml", "/etc/shop.yml"].map(PathBuf::from));
         let mut without = labels("x");
         without.remove("com.docker.compose.config-hash");
-        assert!(of_labels(&without, 1).is_none());
+        assert!(service_from_labels(&without, 1).is_none());
     }
 
     #[test]
-    fn a_file_that_refers_to_others_is_not_whole() {
+    fn file_that_refers_to_others_is_not_self_contained() {
         for (text, expected) in [
             ("services:\n  web: {image: x}\n", true),
             ("# include: [a.yml]\nservices: {}\n", true),
@@ -261,24 +272,35 @@ mod tests {
             ("? include\n: [a.yml]\n", false),
             ("services:\n  web:\n    extends:\n      file: base.yml\n      service: x\n", false),
         ] {
-            assert_eq!(is_whole(text), expected, "{text}");
+            assert_eq!(is_self_contained(text), expected, "{text}");
         }
     }
 
     #[test]
-    fn files_of_others_and_odd_names_are_refused() {
-        let service = of_labels(&labels("docker-compose.yml"), 1).unwrap();
-        let refused = |of: Service| check(Path::new("/"), &of).unwrap_err().to_string();
+    fn untrusted_files_and_unsafe_names_are_refused() {
+        let service = service_from_labels(&labels("docker-compose.yml"), 1).unwrap();
+        let refused = |compose: ComposeService| {
+            verify_project_files(Path::new("/"), &compose).unwrap_err().to_string()
+        };
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("docker-compose.yml");
         fs::write(&file, "").unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o666)).unwrap();
-        let open =
-            Service { directory: dir.path().to_owned(), files: vec![file], ..service.clone() };
+        let open = ComposeService {
+            directory: dir.path().to_owned(),
+            files: vec![file],
+            ..service.clone()
+        };
         assert!(refused(open).contains("can be written by others"));
-        let elsewhere = Service { files: vec!["/etc/shop.yml".into()], ..service.clone() };
-        assert_eq!(refused(elsewhere), "none of its Compose files is in the project directory /srv/shop");
-        let odd = Service { service: "-x".to_owned(), ..service };
-        assert_eq!(refused(odd), "its Compose project or service name contains unsupported characters");
+        let elsewhere = ComposeService { files: vec!["/etc/shop.yml".into()], ..service.clone() };
+        assert_eq!(
+            refused(elsewhere),
+            "none of its Compose files is in the project directory /srv/shop"
+        );
+        let odd = ComposeService { service: "-x".to_owned(), ..service };
+        assert_eq!(
+            refused(odd),
+            "its Compose project or service name contains unsupported characters"
+        );
     }
 }

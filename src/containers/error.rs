@@ -10,10 +10,7 @@ use lockkeeper_systemd::SystemdError;
 pub enum ContainerError {
     /// The engine is installed and active, but does not respond.
     #[error("{engine} does not answer")]
-    Silent {
-        engine: Engine,
-        source: bollard::errors::Error,
-    },
+    Unreachable { engine: Engine, source: bollard::errors::Error },
     /// The engine is broken, and has reported the cause itself.
     #[error("{engine} does not work: {why}")]
     Broken {
@@ -30,16 +27,16 @@ pub enum ContainerError {
     },
     /// `podman.socket` could not be started.
     #[error("podman.socket cannot be started: {why}")]
-    NotOpened {
+    SocketStartFailed {
         /// The result of systemd's start job.
         why: String,
     },
     /// An API request to the engine failed.
-    #[error("{engine} cannot {what}")]
+    #[error("{engine} cannot {action}")]
     Request {
         engine: Engine,
         /// The operation that failed, such as `start web`.
-        what: String,
+        action: String,
         source: bollard::errors::Error,
     },
     /// Querying or starting the engine's systemd units failed.

@@ -10,21 +10,21 @@ use lockkeeper_core::{
     error::chain,
     workloads::{
         container::Engine,
-        ends::{Event, Note},
+        stop_reason::{WorkloadEvent, WorkloadEventKind},
     },
 };
 use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
-use super::Client;
+use super::EngineClient;
 
-const READING: Duration = Duration::from_secs(10);
+const EVENT_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Client {
+impl EngineClient {
     /// Returns the container events between `since` and `until`, oldest first. Docker keeps only
     /// the last 256 events since its own start. After an error or a timeout, the events read so far
     /// are returned.
-    pub async fn notes(&self, since: Timestamp, until: Timestamp) -> Vec<Note> {
+    pub async fn container_events(&self, since: Timestamp, until: Timestamp) -> Vec<WorkloadEvent> {
         let filters = HashMap::from([
             ("type", vec!["container"]),
             ("event", vec!["start", "stop", "destroy", "remove"]),
@@ -36,30 +36,30 @@ impl Client {
             .filters(&filters);
         let events = self.api.events(Some(options.build()));
         pin_mut!(events);
-        let (mut notes, deadline) = (Vec::new(), Instant::now() + READING);
+        let (mut collected, deadline) = (Vec::new(), Instant::now() + EVENT_READ_TIMEOUT);
         loop {
             match timeout_at(deadline, events.next()).await {
-                Ok(Some(Ok(event))) => notes.extend(note(self.engine(), event)),
+                Ok(Some(Ok(event))) => collected.extend(parse_event(self.engine(), event)),
                 Ok(Some(Err(error))) => {
                     debug!("cannot read further events from {}: {}", self.engine(), chain(&error));
-                    return notes;
+                    return collected;
                 }
-                Ok(None) | Err(_) => return notes,
+                Ok(None) | Err(_) => return collected,
             }
         }
     }
 }
 
-fn note(engine: Engine, event: EventMessage) -> Option<Note> {
-    let what = match event.action?.as_str() {
-        "start" => Event::Started,
-        "stop" => Event::Stopped,
-        "destroy" | "remove" => Event::Removed,
+fn parse_event(engine: Engine, event: EventMessage) -> Option<WorkloadEvent> {
+    let kind = match event.action?.as_str() {
+        "start" => WorkloadEventKind::Started,
+        "stop" => WorkloadEventKind::Stopped,
+        "destroy" | "remove" => WorkloadEventKind::Removed,
         _ => return None,
     };
     let name = event.actor?.attributes?.remove("name")?;
     let nanos = event.time_nano.map(i128::from);
     let at = nanos.or_else(|| Some(i128::from(event.time?) * 1_000_000_000))?;
     let at = Timestamp::from_nanosecond(at).ok()?;
-    Some(Note { name: format!("container {name} ({engine})"), at, event: what })
+    Some(WorkloadEvent { name: format!("container {name} ({engine})"), at, kind })
 }

@@ -10,32 +10,32 @@ use std::{
 };
 
 /// The request line of every HTTP request that the fake engine has received.
-pub type Asked = Arc<Mutex<Vec<String>>>;
+pub type EngineRequestLog = Arc<Mutex<Vec<String>>>;
 
 /// Maps an HTTP request line to a status code and a body. `None` makes the fake engine hang without
 /// responding.
-pub type Answer = fn(&str) -> Option<(u16, &'static str)>;
+pub type EngineResponder = fn(&str) -> Option<(u16, &'static str)>;
 
 /// Serves requests on `socket` in a background thread until the test process exits.
-pub fn serve(socket: &Path, answer: Answer) -> Asked {
-    let (listener, asked) = (UnixListener::bind(socket).unwrap(), Asked::default());
-    let log = Arc::clone(&asked);
+pub fn serve(socket: &Path, respond: EngineResponder) -> EngineRequestLog {
+    let (listener, requests) = (UnixListener::bind(socket).unwrap(), EngineRequestLog::default());
+    let log = Arc::clone(&requests);
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let log = Arc::clone(&log);
-            thread::spawn(move || talk(stream, answer, &log));
+            thread::spawn(move || serve_connection(stream, respond, &log));
         }
     });
-    asked
+    requests
 }
 
-fn talk(mut stream: UnixStream, answer: Answer, log: &Asked) {
+fn serve_connection(mut stream: UnixStream, respond: EngineResponder, log: &EngineRequestLog) {
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = stream.read(&mut buffer) {
         let text = String::from_utf8_lossy(&buffer[..count]);
         let line = text.lines().next().unwrap_or_default().to_owned();
         log.lock().unwrap().push(line.clone());
-        let Some((status, body)) = answer(&line) else { continue };
+        let Some((status, body)) = respond(&line) else { continue };
         let head = format!("HTTP/1.1 {status} x\r\nContent-Type: application/json\r\n");
         let rest = format!("Content-Length: {}\r\n\r\n{body}", body.len());
         let _ = stream.write_all((head + &rest).as_bytes());

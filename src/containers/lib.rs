@@ -15,13 +15,13 @@ use std::{
 use tokio::net::UnixStream;
 use tracing::warn;
 
-pub use self::{client::Client, error::ContainerError};
+pub use self::{client::EngineClient, error::ContainerError};
 use lockkeeper_core::{
     error::chain,
-    workloads::record::{Container, Engine, Stopped, Unit},
+    workloads::record::{Container, Engine, StoppedContainer, SystemdUnit},
 };
-use lockkeeper_host::accounts::Credentials;
-use lockkeeper_systemd::{Systemd, SystemdError, jobs::Started};
+use lockkeeper_host::accounts::UnixCredentials;
+use lockkeeper_systemd::{Systemd, SystemdError, jobs::JobOutcome};
 
 mod addresses;
 mod client;
@@ -30,80 +30,87 @@ mod error;
 mod events;
 #[cfg(test)]
 mod fake;
-mod foreign;
 mod images;
 mod podman;
+mod podman_compat;
 
 const PODMAN_SOCKET: &str = "podman.socket";
 /// How long systemd may take to start `podman.socket`.
-const OPENING: Duration = Duration::from_secs(30);
+const SOCKET_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The containers of all active engines.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct ContainerInventory {
     pub running: Vec<Container>,
-    pub stopped: Vec<Stopped>,
+    pub stopped: Vec<StoppedContainer>,
     /// Warnings about broken engines that were skipped because none of their containers is running.
-    pub without: Vec<String>,
+    pub engine_warnings: Vec<String>,
 }
 
 /// Returns whether `user` can control the system's container engines. That is true for root, and
 /// for users who can write to an engine's socket.
 #[must_use]
-pub fn has_engine_access(user: &Credentials) -> bool {
+pub fn has_engine_access(user: &UnixCredentials) -> bool {
     let sockets = ["/run/docker.sock", "/run/podman/podman.sock"];
     user.uid == 0 || sockets.iter().any(|socket| user.may_write(Path::new(socket)))
 }
 
 /// Lists the running and stopped containers of all active engines.
-pub async fn all(systemd: &Systemd) -> Result<Found, ContainerError> {
-    let (clients, without) = usable(systemd).await?;
-    let mut found = Found { without, ..Found::default() };
+pub async fn list_all_containers(systemd: &Systemd) -> Result<ContainerInventory, ContainerError> {
+    let (clients, engine_warnings) = connect_usable_engines(systemd).await?;
+    let mut inventory = ContainerInventory { engine_warnings, ..ContainerInventory::default() };
     for client in clients {
-        let mut running = client.running().await?;
-        client.note_lacks(&mut running).await?;
-        found.running.extend(running);
-        found.stopped.extend(client.stopped().await?);
+        let mut running = client.list_running().await?;
+        client.mark_orphans(&mut running).await?;
+        inventory.running.extend(running);
+        inventory.stopped.extend(client.list_stopped().await?);
     }
-    Ok(found)
+    Ok(inventory)
 }
 
 /// Connects to every active container engine, and logs a warning for each broken engine that is
 /// skipped.
-pub async fn at_work(systemd: &Systemd) -> Result<Vec<Client>, ContainerError> {
-    let (clients, without) = usable(systemd).await?;
-    for sentence in without {
-        warn!("{sentence}");
+pub async fn connect_active_engines(
+    systemd: &Systemd,
+) -> Result<Vec<EngineClient>, ContainerError> {
+    let (clients, engine_warnings) = connect_usable_engines(systemd).await?;
+    for warning in engine_warnings {
+        warn!("{warning}");
     }
     Ok(clients)
 }
 
-async fn usable(systemd: &Systemd) -> Result<(Vec<Client>, Vec<String>), ContainerError> {
-    let (mut clients, mut without) = (Vec::new(), Vec::new());
-    if !docker_is_down(systemd).await? {
+async fn connect_usable_engines(
+    systemd: &Systemd,
+) -> Result<(Vec<EngineClient>, Vec<String>), ContainerError> {
+    let (mut clients, mut engine_warnings) = (Vec::new(), Vec::new());
+    if !is_docker_stopped(systemd).await? {
         clients.extend(connect(Engine::Docker, systemd).await?);
     }
-    match podman(systemd).await {
+    match check_and_connect_podman(systemd).await {
         Ok(client) => clients.extend(client),
         // Podman has no daemon, so it is safe to skip if none of its containers is running.
-        Err(error) if !podman::may_run().unwrap_or(true) => {
+        Err(error) if !podman::may_have_running_containers().unwrap_or(true) => {
             let why = chain(&error);
-            without
-                .push(format!("{why}; none of its containers is running, so updates continue without it"));
+            engine_warnings.push(format!(
+                "{why}; none of its containers is running, so updates continue without it"
+            ));
         }
         Err(error) => return Err(error),
     }
-    Ok((clients, without))
+    Ok((clients, engine_warnings))
 }
 
 /// Connects to Podman. If no Podman container is running, checks `podman info` first, because
 /// activating a broken Podman through its socket is slow and leaves a failed service behind.
-async fn podman(systemd: &Systemd) -> Result<Option<Client>, ContainerError> {
+async fn check_and_connect_podman(
+    systemd: &Systemd,
+) -> Result<Option<EngineClient>, ContainerError> {
     let engine = Engine::Podman;
-    let is_there = systemd.unit(PODMAN_SOCKET).await?.load == "loaded";
-    if is_there
-        && !podman::may_run().unwrap_or(true)
-        && let Some(why) = podman::complaint(systemd).await
+    let is_installed = systemd.read_unit(PODMAN_SOCKET).await?.load == "loaded";
+    if is_installed
+        && !podman::may_have_running_containers().unwrap_or(true)
+        && let Some(why) = podman::diagnose_failure(systemd).await
     {
         return Err(ContainerError::Broken { engine, why });
     }
@@ -115,7 +122,7 @@ async fn podman(systemd: &Systemd) -> Result<Option<Client>, ContainerError> {
 pub async fn connect_all(
     engines: &[Engine],
     systemd: &Systemd,
-) -> BTreeMap<Engine, Result<Client, String>> {
+) -> BTreeMap<Engine, Result<EngineClient, String>> {
     let mut clients = BTreeMap::new();
     for engine in engines {
         let client = match connect(*engine, systemd).await {
@@ -130,14 +137,20 @@ pub async fn connect_all(
 
 /// Connects to `engine`, activating it through its socket if necessary. Returns `None` if the
 /// engine is not present.
-pub async fn connect(engine: Engine, systemd: &Systemd) -> Result<Option<Client>, ContainerError> {
+pub async fn connect(
+    engine: Engine,
+    systemd: &Systemd,
+) -> Result<Option<EngineClient>, ContainerError> {
     match engine {
         Engine::Docker => connect_docker(systemd).await,
         Engine::Podman => match connect_podman(systemd).await {
             // If Podman exits immediately, the connection error is useless, so get the real cause
             // from `podman info`.
-            Err(error @ (ContainerError::Silent { .. } | ContainerError::NotOpened { .. })) => {
-                let why = podman::complaint(systemd).await;
+            Err(
+                error @ (ContainerError::Unreachable { .. }
+                | ContainerError::SocketStartFailed { .. }),
+            ) => {
+                let why = podman::diagnose_failure(systemd).await;
                 Err(why.map_or(error, |why| ContainerError::Broken { engine, why }))
             }
             other => other,
@@ -145,78 +158,80 @@ pub async fn connect(engine: Engine, systemd: &Systemd) -> Result<Option<Client>
     }
 }
 
-async fn connect_docker(systemd: &Systemd) -> Result<Option<Client>, ContainerError> {
+async fn connect_docker(systemd: &Systemd) -> Result<Option<EngineClient>, ContainerError> {
     let engine = Engine::Docker;
-    let sockets = match systemd.runtime() {
+    let sockets = match systemd.runtime_dir() {
         None => vec!["/run/docker.sock".into(), "/var/run/docker.sock".into()],
         Some(runtime) => vec![runtime.join("docker.sock")],
     };
     let service = docker_service(systemd).await?.active;
-    let socket = systemd.unit("docker.socket").await?.active;
-    let at_work = |state: &str| matches!(state, "active" | "activating" | "reloading");
-    let expected = at_work(&service) || at_work(&socket);
+    let socket = systemd.read_unit("docker.socket").await?.active;
+    let is_active = |state: &str| matches!(state, "active" | "activating" | "reloading");
+    let expected = is_active(&service) || is_active(&socket);
     let Some(path) = sockets.iter().find(|socket| is_socket(socket)) else {
         let path = sockets.into_iter().next().unwrap_or_default();
         return if expected { Err(ContainerError::NoSocket { engine, path }) } else { Ok(None) };
     };
-    if leads_to(path, &podman_socket(systemd)) {
+    if resolves_to_same_file(path, &podman_socket(systemd)) {
         return Ok(None);
     }
-    match Client::connect(engine, path).await {
+    match EngineClient::connect(engine, path).await {
         Ok(client) => Ok(Some(client)),
-        Err(_) if !expected && is_abandoned(path).await => Ok(None),
+        Err(_) if !expected && is_abandoned_socket(path).await => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// Returns Docker's systemd service: `docker.service`, or the snap's service if only the snap is
 /// running or installed.
-pub async fn docker_service(systemd: &Systemd) -> Result<Unit, SystemdError> {
-    let packaged = systemd.unit("docker.service").await?;
+pub async fn docker_service(systemd: &Systemd) -> Result<SystemdUnit, SystemdError> {
+    let packaged = systemd.read_unit("docker.service").await?;
     if !is_stopped(&packaged) {
         return Ok(packaged);
     }
-    let snap = systemd.unit("snap.docker.dockerd.service").await?;
+    let snap = systemd.read_unit("snap.docker.dockerd.service").await?;
     let only_installed = snap.load == "loaded" && packaged.load != "loaded";
     Ok(if only_installed || !is_stopped(&snap) { snap } else { packaged })
 }
 
-fn is_stopped(service: &Unit) -> bool {
+fn is_stopped(service: &SystemdUnit) -> bool {
     matches!(service.active.as_str(), "inactive" | "failed")
 }
 
 /// Returns whether Docker's service is installed but stopped. No Docker container is running in
 /// that case, so there is no need to activate Docker, or to fail because it is already broken.
-async fn docker_is_down(systemd: &Systemd) -> Result<bool, SystemdError> {
+async fn is_docker_stopped(systemd: &Systemd) -> Result<bool, SystemdError> {
     let service = docker_service(systemd).await?;
     Ok(service.load == "loaded" && is_stopped(&service))
 }
 
-async fn connect_podman(systemd: &Systemd) -> Result<Option<Client>, ContainerError> {
+async fn connect_podman(systemd: &Systemd) -> Result<Option<EngineClient>, ContainerError> {
     let name = PODMAN_SOCKET.to_owned();
-    let unit = systemd.unit(&name).await?;
+    let unit = systemd.read_unit(&name).await?;
     if unit.load != "loaded" {
         return Ok(None);
     }
     if unit.active != "active" {
-        let mut ends = systemd.start(std::slice::from_ref(&name), OPENING).await?;
-        match ends.remove(&name) {
-            Some(Started::Done) | None => {}
-            Some(end) => return Err(ContainerError::NotOpened { why: end.to_string() }),
+        let mut results = systemd.start(std::slice::from_ref(&name), SOCKET_START_TIMEOUT).await?;
+        match results.remove(&name) {
+            Some(JobOutcome::Done) | None => {}
+            Some(result) => {
+                return Err(ContainerError::SocketStartFailed { why: result.to_string() });
+            }
         }
     }
     let socket = podman_socket(systemd);
-    Client::connect(Engine::Podman, &socket).await.map(Some)
+    EngineClient::connect(Engine::Podman, &socket).await.map(Some)
 }
 
 /// Returns the path of Podman's socket, for the system or for a user. The `podman-docker` package
 /// links Docker's socket to it, and the containers found there belong to Podman.
 fn podman_socket(systemd: &Systemd) -> PathBuf {
-    systemd.runtime().unwrap_or(Path::new("/run")).join("podman/podman.sock")
+    systemd.runtime_dir().unwrap_or(Path::new("/run")).join("podman/podman.sock")
 }
 
 /// Returns whether `path` and `other` resolve to the same file after following symlinks.
-fn leads_to(path: &Path, other: &Path) -> bool {
+fn resolves_to_same_file(path: &Path, other: &Path) -> bool {
     let real = |path: &Path| path.canonicalize().ok();
     real(path).is_some_and(|path| Some(path) == real(other))
 }
@@ -224,7 +239,7 @@ fn leads_to(path: &Path, other: &Path) -> bool {
 /// Returns whether the socket refuses connections, as one left behind by a removed engine does. An
 /// engine that accepts connections but does not respond is still present, perhaps under another
 /// unit name.
-async fn is_abandoned(path: &Path) -> bool {
+async fn is_abandoned_socket(path: &Path) -> bool {
     let connected = UnixStream::connect(path).await;
     connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
 }
@@ -240,24 +255,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_is_abandoned_only_when_nobody_takes_a_connection() {
+    async fn socket_is_abandoned_only_if_it_refuses_connections() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("engine.sock");
         let hanging = UnixListener::bind(&path).unwrap();
-        assert!(!is_abandoned(&path).await);
+        assert!(!is_abandoned_socket(&path).await);
         drop(hanging);
-        assert!(is_socket(&path) && is_abandoned(&path).await);
+        assert!(is_socket(&path) && is_abandoned_socket(&path).await);
     }
 
     #[test]
-    fn a_link_to_another_engines_socket_is_that_engine() {
+    fn symlink_to_podman_socket_is_recognised_as_podman() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         let _podman = UnixListener::bind(at("podman.sock")).unwrap();
         let _docker = UnixListener::bind(at("docker.sock")).unwrap();
         symlink("podman.sock", at("link.sock")).unwrap();
-        assert!(leads_to(&at("link.sock"), &at("podman.sock")));
-        assert!(!leads_to(&at("docker.sock"), &at("podman.sock")));
-        assert!(!leads_to(&at("none.sock"), &at("gone.sock")));
+        assert!(resolves_to_same_file(&at("link.sock"), &at("podman.sock")));
+        assert!(!resolves_to_same_file(&at("docker.sock"), &at("podman.sock")));
+        assert!(!resolves_to_same_file(&at("none.sock"), &at("gone.sock")));
     }
 }

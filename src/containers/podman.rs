@@ -4,25 +4,27 @@
 use std::{fs, io, time::Duration};
 
 use lockkeeper_host::{
-    accounts::Credentials,
-    command::{Command, last_lines},
+    accounts::UnixCredentials,
+    command::{HostCommand, last_lines},
 };
 use lockkeeper_systemd::Systemd;
 use rustix::process::geteuid;
 use tokio::time::timeout;
 
 /// The content of `/proc/PID/comm` for the monitor process that Podman runs for each container.
-const MONITOR: &str = "conmon\n";
-const SAYING: Duration = Duration::from_secs(20);
+const CONMON_COMM: &str = "conmon\n";
+const PODMAN_INFO_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns whether a Podman container of the current user may be running, by searching `/proc` for
 /// a `conmon` process.
-pub(super) fn may_run() -> io::Result<bool> {
-    let own = geteuid().as_raw();
+pub(super) fn may_have_running_containers() -> io::Result<bool> {
+    let own_uid = geteuid().as_raw();
     for entry in fs::read_dir("/proc")? {
-        let folder = entry?.path();
-        let name = fs::read_to_string(folder.join("comm")).unwrap_or_default();
-        if name == MONITOR && Credentials::of_process(&folder).is_some_and(|user| user.uid == own) {
+        let proc_dir = entry?.path();
+        let name = fs::read_to_string(proc_dir.join("comm")).unwrap_or_default();
+        if name == CONMON_COMM
+            && UnixCredentials::from_process(&proc_dir).is_some_and(|user| user.uid == own_uid)
+        {
             return Ok(true);
         }
     }
@@ -31,11 +33,11 @@ pub(super) fn may_run() -> io::Result<bool> {
 
 /// Runs `podman info` and returns its error message. Returns `None` if the command succeeds or
 /// gives no diagnosis.
-pub(super) async fn complaint(systemd: &Systemd) -> Option<String> {
-    let info = match systemd.runtime() {
-        None => Command::new("podman").arg("info").outside(),
+pub(super) async fn diagnose_failure(systemd: &Systemd) -> Option<String> {
+    let info = match systemd.runtime_dir() {
+        None => HostCommand::new("podman").arg("info").outside_sandbox(),
         // Run the command through the user's service manager, which has the user's environment.
-        Some(runtime) => Command::new("systemd-run").env("XDG_RUNTIME_DIR", runtime).args([
+        Some(runtime) => HostCommand::new("systemd-run").env("XDG_RUNTIME_DIR", runtime).args([
             "--user",
             "--quiet",
             "--collect",
@@ -46,15 +48,15 @@ pub(super) async fn complaint(systemd: &Systemd) -> Option<String> {
             "info",
         ]),
     };
-    let done = timeout(SAYING, info.finish()).await.ok()?.ok()?;
-    if done.status.success() {
+    let output = timeout(PODMAN_INFO_TIMEOUT, info.run_unchecked()).await.ok()?.ok()?;
+    if output.status.success() {
         return None;
     }
-    Some(essence(done.said())).filter(|text| !text.is_empty())
+    Some(summarize_error_output(output.error_output())).filter(|text| !text.is_empty())
 }
 
 /// Returns the last two lines of Podman's error output, without the log formatting.
-fn essence(text: &str) -> String {
+fn summarize_error_output(text: &str) -> String {
     let plain = |line: &str| {
         let line = line.trim();
         let message = line.split_once(" msg=\"").map_or(line, |(_, message)| message);
@@ -69,12 +71,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_that_says_what_is_wrong_is_found() {
+    fn error_output_is_reduced_to_its_last_two_messages() {
         let text = r#"time="x" level=warning msg="Failed to read /etc/a.conf toml: found \"vfs\" instead\n"
 Error: toml: line 6
 "#;
-        let said = "Failed to read /etc/a.conf toml: found \"vfs\" instead; toml: line 6";
-        assert_eq!(essence(text), said);
-        assert_eq!(essence("a\n\nb\nc\n"), "b; c");
+        let expected = "Failed to read /etc/a.conf toml: found \"vfs\" instead; toml: line 6";
+        assert_eq!(summarize_error_output(text), expected);
+        assert_eq!(summarize_error_output("a\n\nb\nc\n"), "b; c");
     }
 }

@@ -24,17 +24,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_names_every_cause_once() {
+    fn error_chain_names_every_cause_once() {
         #[derive(Debug, thiserror::Error)]
         #[error("cannot record")]
         struct Outer(#[source] Middle);
         #[derive(Debug, thiserror::Error)]
         #[error("engine: {0}")]
-        struct Middle(#[source] Inner);
+        struct Middle(#[source] RootCause);
         #[derive(Debug, thiserror::Error)]
         #[error("refused")]
-        struct Inner;
-        let error = Outer(Middle(Inner));
+        struct RootCause;
+        let error = Outer(Middle(RootCause));
         assert_eq!(chain(&error), "cannot record: engine: refused");
     }
 }

@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_for_any_text() {
+    fn star_matches_any_text() {
         for (glob, name, expected) in [
             ("web.service", "web.service", true),
             ("web.service", "web-service", false),

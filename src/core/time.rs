@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
-pub struct Mono(pub u64);
+pub struct MonotonicTime(pub u64);
 
-impl Mono {
+impl MonotonicTime {
     /// Returns the instant that is `delay` later, saturating on overflow.
     #[must_use]
     pub fn plus(self, delay: Duration) -> Self {
@@ -36,7 +36,7 @@ pub struct Now {
     /// The wall clock time, used for maintenance windows and for display.
     pub wall: Timestamp,
     /// The monotonic time, used for delays and deadlines.
-    pub mono: Mono,
+    pub mono: MonotonicTime,
 }
 
 /// The kernel's boot id (`/proc/sys/kernel/random/boot_id`), followed by `+N` after N soft-reboots.
@@ -49,11 +49,11 @@ impl BootId {
     /// Returns whether both ids belong to the same kernel boot, so that at most soft-reboots
     /// separate them.
     #[must_use]
-    pub fn same_kernel(&self, other: &Self) -> bool {
-        self.kernel() == other.kernel()
+    pub fn is_same_kernel_boot(&self, other: &Self) -> bool {
+        self.kernel_boot_id() == other.kernel_boot_id()
     }
 
-    fn kernel(&self) -> &str {
+    fn kernel_boot_id(&self) -> &str {
         self.0.split_once('+').map_or(&self.0, |(kernel, _)| kernel)
     }
 }

@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf};
 
 use lockkeeper_channel::ChannelError;
-use lockkeeper_core::channel::{DocumentError, omaha::response::ResponseError};
+use lockkeeper_core::channel::{DocumentError, omaha::response::OmahaResponseError};
 use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
 use lockkeeper_http::HttpError;
 use reqwest::StatusCode;
@@ -33,7 +33,7 @@ pub enum PacerError {
     Client(#[from] HttpError),
     /// The pacing server at the given URL sent no usable response.
     #[error("{0}: {1}")]
-    Server(Box<Url>, #[source] ServerProblem),
+    Server(Box<Url>, #[source] PacerRequestError),
     /// No random id can be generated for the request.
     #[error(transparent)]
     Nonce(#[from] NodeError),
@@ -49,14 +49,14 @@ pub enum PacerError {
 }
 
 impl PacerError {
-    pub(crate) fn server(url: &Url, problem: impl Into<ServerProblem>) -> Self {
+    pub(crate) fn server(url: &Url, problem: impl Into<PacerRequestError>) -> Self {
         Self::Server(Box::new(url.clone()), problem.into())
     }
 }
 
 /// Why a single request to a pacing server failed.
 #[derive(Debug, thiserror::Error)]
-pub enum ServerProblem {
+pub enum PacerRequestError {
     #[error(transparent)]
     Http(#[from] HttpError),
     #[error("{0}")]
@@ -64,7 +64,7 @@ pub enum ServerProblem {
     #[error(transparent)]
     Graph(#[from] DocumentError),
     #[error(transparent)]
-    Omaha(#[from] ResponseError),
+    Omaha(#[from] OmahaResponseError),
     #[error("the server did not acknowledge the event")]
     EventIgnored,
 }

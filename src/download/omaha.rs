@@ -3,21 +3,21 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use lockkeeper_config::settings::{Channel, Pacer};
+use lockkeeper_config::settings::{ChannelSettings, PacingServer};
 use lockkeeper_core::{
     channel::{
         omaha::{
-            course::{Course, Decision, SCHEMA, With, decide},
-            news::{Event, News},
-            request::{About, Node, Request},
-            response::Response,
-            when::When,
+            progress::{OmahaEvent, UpdateProgress},
+            request::{OmahaNode, OmahaRequest, RequestPurpose},
+            response::OmahaResponse,
+            timing::UpdateCheckTiming,
+            tracking::{OfferDecision, OfferSource, SCHEMA, TrackedOffer, decide_on_offer},
         },
-        paced::Paced,
+        pacing::PacerResponse,
     },
     error::chain,
 };
-use lockkeeper_host::{boot::boot_id, node, os_release::this_distribution, state_file};
+use lockkeeper_host::{boot::boot_id, node, os_release::running_distribution, state_file};
 use lockkeeper_http::{self as http, HttpError};
 use reqwest::{StatusCode, header, redirect};
 use semver::Version;
@@ -25,37 +25,37 @@ use tokio::sync::Mutex;
 use tracing::warn;
 use url::Url;
 
-use crate::error::{PacerError, ServerProblem};
+use crate::error::{PacerError, PacerRequestError};
 
 /// The timeout for an Omaha update check or ping.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for an Omaha request that only reports events.
-const HEARING: Duration = Duration::from_secs(10);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum response size in bytes. An Omaha response covers only one application.
-const LONGEST: usize = 1024 * 1024;
+const MAX_RESPONSE_SIZE: usize = 1024 * 1024;
 
 /// The Omaha server that is configured for a channel.
 #[derive(Clone, Debug)]
-pub struct Server {
+pub struct OmahaServer {
     url: Url,
     ca_file: Option<PathBuf>,
-    with: With,
+    source: OfferSource,
 }
 
-impl Server {
+impl OmahaServer {
     /// Returns the channel's pacing server, if it uses the Omaha protocol.
     #[must_use]
-    pub fn of(channel: &Channel) -> Option<Self> {
-        let Some(Pacer::Omaha { url, app }) = &channel.pacer else { return None };
+    pub fn from_settings(channel: &ChannelSettings) -> Option<Self> {
+        let Some(PacingServer::Omaha { url, app }) = &channel.pacer else { return None };
         let track = channel.name.clone();
-        let with = With { server: url.to_string(), app: app.clone(), track };
-        Some(Self { url: url.clone(), ca_file: channel.ca_file.clone(), with })
+        let source = OfferSource { server: url.to_string(), app: app.clone(), track };
+        Some(Self { url: url.clone(), ca_file: channel.ca_file.clone(), source })
     }
 }
 
 /// Whether the channel has a release that the node would install.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Update {
+pub enum UpdateDemand {
     /// The node asks the Omaha server for an update.
     Wanted,
     /// The node only pings the Omaha server.
@@ -65,7 +65,7 @@ pub enum Update {
 /// A node's Omaha client, which holds the node's identity and tracks the server's offer on disk.
 /// Requests are sent one at a time.
 #[derive(Debug)]
-pub struct Client {
+pub struct OmahaClient {
     node: String,
     name: String,
     /// A random session id that identifies this process to the server.
@@ -73,17 +73,17 @@ pub struct Client {
     /// The file that stores the tracked offer.
     path: PathBuf,
     /// Held from reading the stored offer until it is written back.
-    turn: Mutex<()>,
+    offer_lock: Mutex<()>,
 }
 
-impl Client {
+impl OmahaClient {
     /// Creates a client for the node with the given id and name. The tracked offer is stored at
     /// `path`.
     #[must_use]
     pub fn new(node: String, name: String, path: PathBuf) -> Self {
         // The session id is optional for the server, so an error here is ignored.
         let session = node::nonce().unwrap_or_default();
-        Self { node, name, session, path, turn: Mutex::default() }
+        Self { node, name, session, path, offer_lock: Mutex::default() }
     }
 
     /// Asks the server which release the node may install next, and stores the offer before
@@ -91,168 +91,202 @@ impl Client {
     ///
     /// Only pings the server if no update is wanted or the node may not start one yet, because the
     /// server may count each offer as an update in progress.
-    pub async fn ask(
+    pub async fn check_for_update(
         &self,
-        server: &Server,
+        server: &OmahaServer,
         current: Option<&Version>,
-        update: Update,
-        when: When,
-    ) -> Result<Paced, PacerError> {
-        let _turn = self.turn.lock().await;
-        let (with, wants) = (&server.with, update == Update::Wanted);
-        let mut course = self.recall(with);
+        update: UpdateDemand,
+        timing: UpdateCheckTiming,
+    ) -> Result<PacerResponse, PacerError> {
+        let _guard = self.offer_lock.lock().await;
+        let (source, wants) = (&server.source, update == UpdateDemand::Wanted);
+        let mut tracked = self.load_offer(source);
         // An earlier offer that is still open continues even outside the maintenance window.
-        let too_early = when != When::Now && !course.as_ref().is_some_and(Course::is_open);
+        let too_early = timing != UpdateCheckTiming::Now
+            && !tracked.as_ref().is_some_and(TrackedOffer::is_open);
         // Report a completed update whose event could not be delivered, or that needed no update
         // cycle.
-        let reached = course.as_mut().filter(|course| course.is_reached(current));
-        let events: Vec<Event> =
-            reached.and_then(|course| course.tell(News::Healthy)).into_iter().collect();
-        let what = if wants && !too_early { About::Updates } else { About::Itself };
-        let response = self.send(server, current, &events, what).await?;
-        if let Some(course) = course.as_ref().filter(|_| !events.is_empty() && response.heard > 0) {
-            self.remember(course)?;
+        let reached = tracked.as_mut().filter(|course| course.has_unreported_success(current));
+        let events: Vec<OmahaEvent> = reached
+            .and_then(|course| course.record_progress(UpdateProgress::Healthy))
+            .into_iter()
+            .collect();
+        let purpose =
+            if wants && !too_early { RequestPurpose::UpdateCheck } else { RequestPurpose::Ping };
+        let response = self.send(server, current, &events, purpose).await?;
+        if let Some(course) =
+            tracked.as_ref().filter(|_| !events.is_empty() && response.acknowledged_events > 0)
+        {
+            self.save_offer(course)?;
         }
         if !wants || too_early {
-            let why = too_early.then(|| "the server is queried only when this node may start an update".to_owned());
-            return Ok(Paced { by: server.url.to_string(), why, ..Paced::default() });
+            let why = too_early.then(|| {
+                "the server is queried only when this node may start an update".to_owned()
+            });
+            return Ok(PacerResponse {
+                server: server.url.to_string(),
+                why,
+                ..PacerResponse::default()
+            });
         }
         let offer = response.offer().map_err(|error| PacerError::server(&server.url, error))?;
-        let Decision { versions, why, course, tell } =
-            decide(offer, course.as_ref(), with, current);
+        let OfferDecision { versions, why, new_offer: course, event: tell } =
+            decide_on_offer(offer, tracked.as_ref(), source, current);
         if let Some(course) = course {
-            self.remember(&course)?;
+            self.save_offer(&course)?;
         }
         if let Some(event) = tell {
-            self.send(server, current, &[event], About::Events).await?;
+            self.send(server, current, &[event], RequestPurpose::EventsOnly).await?;
         }
-        let wait = response.check.and_then(|check| check.wait);
-        Ok(Paced { by: server.url.to_string(), versions, why, wait })
+        let wait = response.check.and_then(|check| check.poll_seconds);
+        Ok(PacerResponse { server: server.url.to_string(), versions, why, wait })
     }
 
     /// Reports an update's progress to the server. The event is sent only once, even if delivery
     /// fails.
-    pub async fn tell(&self, server: &Server, news: News) -> Result<(), PacerError> {
-        let _turn = self.turn.lock().await;
-        match self.recall(&server.with) {
-            Some(course) => self.go_on(server, course, Some(news)).await,
+    pub async fn report_progress(
+        &self,
+        server: &OmahaServer,
+        progress: UpdateProgress,
+    ) -> Result<(), PacerError> {
+        let _guard = self.offer_lock.lock().await;
+        match self.load_offer(&server.source) {
+            Some(course) => self.advance_and_report(server, course, Some(progress)).await,
             None => Ok(()),
         }
     }
 
     /// Reports the server's offer as abandoned if a channel check chose a different release.
     /// `current` is the running release, and `target` is the release chosen next.
-    pub async fn looked(
+    pub async fn report_channel_check(
         &self,
-        server: &Server,
+        server: &OmahaServer,
         current: Option<&Version>,
         target: Option<&Version>,
     ) -> Result<(), PacerError> {
-        let _turn = self.turn.lock().await;
-        let Some(mut course) = self.recall(&server.with) else { return Ok(()) };
-        let before = course.clone();
-        let news = course.look(current, target);
-        if course != before {
-            self.remember(&course)?;
+        let _guard = self.offer_lock.lock().await;
+        let Some(mut tracked) = self.load_offer(&server.source) else { return Ok(()) };
+        let before = tracked.clone();
+        let progress = tracked.reconcile_with_channel(current, target);
+        if tracked != before {
+            self.save_offer(&tracked)?;
         }
-        self.go_on(server, course, news).await
+        self.advance_and_report(server, tracked, progress).await
     }
 
-    async fn go_on(
+    async fn advance_and_report(
         &self,
-        server: &Server,
-        mut course: Course,
-        news: Option<News>,
+        server: &OmahaServer,
+        mut tracked: TrackedOffer,
+        progress: Option<UpdateProgress>,
     ) -> Result<(), PacerError> {
-        let before = course.stage;
-        let Some(event) = news.and_then(|news| course.tell(news)) else { return Ok(()) };
-        if course.stage != before {
-            self.remember(&course)?;
+        let before = tracked.stage;
+        let Some(event) = progress.and_then(|progress| tracked.record_progress(progress)) else {
+            return Ok(());
+        };
+        if tracked.stage != before {
+            self.save_offer(&tracked)?;
         }
-        self.send(server, course.from.as_ref(), &[event], About::Events).await.map(drop)
+        self.send(server, tracked.from.as_ref(), &[event], RequestPurpose::EventsOnly)
+            .await
+            .map(drop)
     }
 
     /// Reports a successful update if the node now runs the offered release, which is not the case
     /// after a partial installation. The offer is closed only once the server acknowledges the
     /// event.
-    pub async fn healthy(
+    pub async fn report_healthy(
         &self,
-        server: &Server,
+        server: &OmahaServer,
         current: Option<&Version>,
     ) -> Result<(), PacerError> {
-        let _turn = self.turn.lock().await;
-        let course = self.recall(&server.with).filter(|course| course.is_reached(current));
-        let Some(mut course) = course else { return Ok(()) };
-        let Some(event) = course.tell(News::Healthy) else { return Ok(()) };
-        if self.send(server, current, &[event], About::Events).await?.heard == 0 {
-            return Err(PacerError::server(&server.url, ServerProblem::EventIgnored));
+        let _guard = self.offer_lock.lock().await;
+        let tracked =
+            self.load_offer(&server.source).filter(|course| course.has_unreported_success(current));
+        let Some(mut tracked) = tracked else { return Ok(()) };
+        let Some(event) = tracked.record_progress(UpdateProgress::Healthy) else { return Ok(()) };
+        if self
+            .send(server, current, &[event], RequestPurpose::EventsOnly)
+            .await?
+            .acknowledged_events
+            == 0
+        {
+            return Err(PacerError::server(&server.url, PacerRequestError::EventIgnored));
         }
-        self.remember(&course)
+        self.save_offer(&tracked)
     }
 
     async fn send(
         &self,
-        server: &Server,
+        server: &OmahaServer,
         version: Option<&Version>,
-        events: &[Event],
-        about: About,
-    ) -> Result<Response, PacerError> {
+        events: &[OmahaEvent],
+        purpose: RequestPurpose,
+    ) -> Result<OmahaResponse, PacerError> {
         let id = node::nonce()?;
-        let boot = boot_id()?;
-        let system = this_distribution();
-        let request = Request {
-            node: Node {
+        let boot_uuid = boot_id()?;
+        let system = running_distribution();
+        let request = OmahaRequest {
+            node: OmahaNode {
                 id: &self.node,
                 name: &self.name,
-                boot: &boot,
+                boot_id: &boot_uuid,
                 session: &self.session,
                 system: (&system.id, &system.codename),
                 arch: std::env::consts::ARCH,
             },
-            app: &server.with.app,
-            track: &server.with.track,
+            app: &server.source.app,
+            track: &server.source.track,
             version,
             id: &id,
-            about,
+            purpose,
             events,
         };
-        let answer =
-            post(server, &request).await.map_err(|error| PacerError::server(&server.url, error))?;
-        Response::parse(&answer, &server.with.app)
+        let body = post_request(server, &request)
+            .await
+            .map_err(|error| PacerError::server(&server.url, error))?;
+        OmahaResponse::parse(&body, &server.source.app)
             .map_err(|error| PacerError::server(&server.url, error))
     }
 
     /// Loads the stored offer if it came from `source`. An unreadable file is ignored, and is
     /// replaced at the next offer.
-    fn recall(&self, with: &With) -> Option<Course> {
-        let course = state_file::read::<Course>(&self.path, SCHEMA).unwrap_or_else(|error| {
-            warn!("ignoring the stored offer of the Omaha server, which cannot be read: {}", chain(&error));
-            None
-        });
-        course.filter(|course| course.with == *with)
+    fn load_offer(&self, source: &OfferSource) -> Option<TrackedOffer> {
+        let tracked =
+            state_file::read::<TrackedOffer>(&self.path, SCHEMA).unwrap_or_else(|error| {
+                warn!(
+                    "ignoring the stored offer of the Omaha server, which cannot be read: {}",
+                    chain(&error)
+                );
+                None
+            });
+        tracked.filter(|course| course.source == *source)
     }
 
-    fn remember(&self, course: &Course) -> Result<(), PacerError> {
-        let folder = self.path.parent().unwrap_or(&self.path);
-        fs::create_dir_all(folder)
-            .map_err(|error| PacerError::Directory(folder.to_owned(), error))?;
-        Ok(state_file::write(&self.path, course)?)
+    fn save_offer(&self, tracked: &TrackedOffer) -> Result<(), PacerError> {
+        let dir = self.path.parent().unwrap_or(&self.path);
+        fs::create_dir_all(dir).map_err(|error| PacerError::Directory(dir.to_owned(), error))?;
+        Ok(state_file::write(&self.path, tracked)?)
     }
 }
 
 /// Sends one Omaha request. Redirects are not followed, because a redirected POST becomes a GET.
-async fn post(server: &Server, request: &Request<'_>) -> Result<Vec<u8>, ServerProblem> {
-    let patience = if request.about == About::Events { HEARING } else { PATIENCE };
-    let builder = http::builder(server.ca_file.as_deref())?;
+async fn post_request(
+    server: &OmahaServer,
+    request: &OmahaRequest<'_>,
+) -> Result<Vec<u8>, PacerRequestError> {
+    let timeout =
+        if request.purpose == RequestPurpose::EventsOnly { EVENT_TIMEOUT } else { CHECK_TIMEOUT };
+    let builder = http::client_builder(server.ca_file.as_deref())?;
     let client = builder
         .redirect(redirect::Policy::none())
-        .timeout(patience)
+        .timeout(timeout)
         .build()
         .map_err(HttpError::Request)?;
     let post = client.post(server.url.clone()).header(header::CONTENT_TYPE, "text/xml");
-    let answer = post.body(request.to_xml()).send().await.map_err(HttpError::Request)?;
-    match answer.status() {
-        StatusCode::OK => Ok(http::body(answer, LONGEST).await?),
-        other => Err(ServerProblem::Status(other)),
+    let response = post.body(request.to_xml()).send().await.map_err(HttpError::Request)?;
+    match response.status() {
+        StatusCode::OK => Ok(http::read_body(response, MAX_RESPONSE_SIZE).await?),
+        other => Err(PacerRequestError::Status(other)),
     }
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures_util::stream;
-use lockkeeper_channel::{FetchError, Reason};
+use lockkeeper_channel::{ChannelErrorKind, FetchError};
 use lockkeeper_http::{self as http, HttpError};
 use reqwest::{Client, Response, StatusCode, header, redirect};
 use sync_wrapper::SyncStream;
@@ -23,99 +23,99 @@ use url::Url;
 
 use crate::DownloadError;
 
-const HOPS: usize = 5;
+const MAX_REDIRECTS: usize = 5;
 /// How many times the whole mirror list is tried for one byte range.
-const ROUNDS: u32 = 3;
+const MAX_MIRROR_ROUNDS: u32 = 3;
 
 /// Timeouts and rate limits for downloads from a channel's mirrors.
 #[derive(Clone, Debug)]
-pub struct Manners {
+pub struct DownloadOptions {
     /// A mirror that sends nothing for this long is abandoned.
-    pub silence: Duration,
+    pub idle_timeout: Duration,
     /// A mirror that averages fewer bytes per second is abandoned, after a grace period of
     /// `idle_timeout`.
-    pub slowest: u64,
+    pub min_rate: u64,
     /// The download rate limit in bytes per second, or 0 for no limit.
-    pub fastest: u64,
+    pub max_rate: u64,
 }
 
-impl Default for Manners {
+impl Default for DownloadOptions {
     fn default() -> Self {
-        Self { silence: Duration::from_secs(30), slowest: 1000, fastest: 0 }
+        Self { idle_timeout: Duration::from_secs(30), min_rate: 1000, max_rate: 0 }
     }
 }
 
-impl Manners {
+impl DownloadOptions {
     /// Returns how long to sleep to stay within the rate limit, after `received` bytes arrived in
     /// `elapsed`.
     #[must_use]
-    pub fn pause(&self, had: u64, elapsed: Duration) -> Duration {
-        let least = had.saturating_mul(1000).checked_div(self.fastest);
-        Duration::from_millis(least.unwrap_or_default()).saturating_sub(elapsed)
+    pub fn throttle_delay(&self, received: u64, elapsed: Duration) -> Duration {
+        let min_millis = received.saturating_mul(1000).checked_div(self.max_rate);
+        Duration::from_millis(min_millis.unwrap_or_default()).saturating_sub(elapsed)
     }
 }
 
 /// Fetches channel files from a list of HTTP mirrors. Clones share the mirror order, in which a
 /// failed mirror moves to the end.
 #[derive(Clone, Debug)]
-pub struct Remote {
+pub struct MirrorTransport {
     client: Client,
     mirrors: Arc<Mutex<VecDeque<Url>>>,
-    manners: Manners,
+    options: DownloadOptions,
     /// Whether any byte range has been downloaded and verified, which makes retries worthwhile.
-    serves: Arc<AtomicBool>,
+    has_served_range: Arc<AtomicBool>,
 }
 
 /// The download of one file or byte range, which can continue on another mirror.
-struct Download {
-    remote: Remote,
+struct MirrorDownload {
+    remote: MirrorTransport,
     path: String,
     /// The mirrors that have not yet been tried for the remaining bytes.
-    left: Vec<Url>,
+    untried_mirrors: Vec<Url>,
     /// The current mirror and its open response.
-    answer: Option<(Url, Response)>,
-    had: u64,
+    response: Option<(Url, Response)>,
+    offset: u64,
     /// The offset at which the download ends, or `None` for the end of the file.
     end: Option<u64>,
     /// The number of leading response bytes to discard, because they were received before.
     skip: u64,
     /// The mirror that sent the most recent bytes.
-    whose: Option<Url>,
+    last_mirror: Option<Url>,
     /// Whether the received bytes came from more than one mirror.
     is_mixed: bool,
-    began: Instant,
-    since: u64,
-    last: FetchError,
+    response_started: Instant,
+    response_bytes: u64,
+    last_error: FetchError,
 }
 
-impl Remote {
+impl MirrorTransport {
     /// Creates a transport for the channel's base URLs `mirrors`, in order of preference. `ca_file`
     /// replaces the system's certificate authorities.
     pub fn new(
         mirrors: &[Url],
         ca_file: Option<&std::path::Path>,
-        manners: Manners,
+        options: DownloadOptions,
     ) -> Result<Self, DownloadError> {
         if mirrors.is_empty() {
             return Err(DownloadError::NoMirror);
         }
-        let connect = manners.silence;
-        let builder = http::builder(ca_file)?
+        let connect = options.idle_timeout;
+        let builder = http::client_builder(ca_file)?
             .connect_timeout(connect)
-            .redirect(redirect::Policy::custom(follow));
+            .redirect(redirect::Policy::custom(redirect_policy));
         let client = builder.build().map_err(HttpError::Request)?;
         Ok(Self {
             client,
             mirrors: Arc::new(Mutex::new(mirrors.iter().cloned().collect())),
-            manners,
-            serves: Arc::default(),
+            options,
+            has_served_range: Arc::default(),
         })
     }
 
     /// Returns whether a download rate limit is set.
     #[must_use]
-    pub(crate) const fn is_limited(&self) -> bool {
-        self.manners.fastest > 0
+    pub(crate) const fn is_rate_limited(&self) -> bool {
+        self.options.max_rate > 0
     }
 
     fn mirrors(&self) -> Vec<Url> {
@@ -124,7 +124,7 @@ impl Remote {
 
     /// Moves a failed mirror to the end of the list, so that later downloads try other mirrors
     /// first.
-    fn put_last(&self, mirror: &Url) {
+    fn demote_mirror(&self, mirror: &Url) {
         let mut mirrors = self.mirrors.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(at) = mirrors.iter().position(|known| known == mirror)
             && let Some(failed) = mirrors.remove(at)
@@ -136,262 +136,293 @@ impl Remote {
     /// Downloads a byte range of a channel file and returns the result of passing it to `verify`.
     /// Skips a mirror whose data fails verification or that does not support range requests. Tries
     /// the whole mirror list up to three times, with pauses, provided that some data has arrived.
-    pub(crate) async fn part<T, E: Display, F>(
+    pub(crate) async fn fetch_range<T, E: Display, F>(
         &self,
         path: &str,
-        part: Range<u64>,
-        judge: impl Fn(Vec<u8>) -> F,
+        range: Range<u64>,
+        verify: impl Fn(Vec<u8>) -> F,
     ) -> Result<T, FetchError>
     where
         F: Future<Output = Result<T, E>>,
     {
-        let length = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
-        let mut download = self.download(path.to_owned());
-        download.begin_again(part.start);
-        download.end = Some(part.end);
-        let (mut text, mut round) = (Vec::with_capacity(length), 1);
+        let length = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
+        let mut download = self.new_download(path.to_owned());
+        download.restart_at(range.start);
+        download.end = Some(range.end);
+        let (mut data, mut round) = (Vec::with_capacity(length), 1);
         loop {
             match download.next().await {
-                Ok(Some(piece)) => text.extend_from_slice(&piece),
-                Ok(None) => download.give_up("the response ended early"),
+                Ok(Some(bytes)) => data.extend_from_slice(&bytes),
+                Ok(None) => download.abandon_mirror("the response ended early"),
                 Err(error) => {
-                    let comes = !text.is_empty() || self.serves.load(Ordering::Relaxed);
-                    if round == ROUNDS || !comes {
+                    let has_progress =
+                        !data.is_empty() || self.has_served_range.load(Ordering::Relaxed);
+                    if round == MAX_MIRROR_ROUNDS || !has_progress {
                         return Err(error);
                     }
-                    sleep(self.manners.silence / 10 * round).await;
+                    sleep(self.options.idle_timeout / 10 * round).await;
                     round += 1;
-                    download.left = self.mirrors();
+                    download.untried_mirrors = self.mirrors();
                 }
             }
-            if text.len() < length {
+            if data.len() < length {
                 continue;
             }
             // A server may send more bytes than were requested.
-            text.truncate(length);
-            match judge(std::mem::take(&mut text)).await {
-                Ok(made) => {
-                    self.serves.store(true, Ordering::Relaxed);
-                    return Ok(made);
+            data.truncate(length);
+            match verify(std::mem::take(&mut data)).await {
+                Ok(verified) => {
+                    self.has_served_range.store(true, Ordering::Relaxed);
+                    return Ok(verified);
                 }
                 // The data came from several mirrors. Fetch it all from one, to find out which is
                 // at fault.
-                Err(_) if download.is_mixed => download.ask_alone(),
-                Err(why) => download.give_up(why),
+                Err(_) if download.is_mixed => download.retry_current_mirror(),
+                Err(why) => download.abandon_mirror(why),
             }
-            download.begin_again(part.start);
+            download.restart_at(range.start);
         }
     }
 
-    fn download(&self, path: String) -> Download {
-        Download {
+    fn new_download(&self, path: String) -> MirrorDownload {
+        MirrorDownload {
             remote: self.clone(),
             path,
-            left: self.mirrors(),
-            answer: None,
-            had: 0,
+            untried_mirrors: self.mirrors(),
+            response: None,
+            offset: 0,
             end: None,
             skip: 0,
-            whose: None,
+            last_mirror: None,
             is_mixed: false,
-            began: Instant::now(),
-            since: 0,
-            last: FetchError::new(Reason::Unreachable, "all mirrors have been tried"),
+            response_started: Instant::now(),
+            response_bytes: 0,
+            last_error: FetchError::new(
+                ChannelErrorKind::Unreachable,
+                "all mirrors have been tried",
+            ),
         }
     }
 
     /// Requests `path` from one mirror, from `offset` up to `end` or the end of the file. Returns
     /// the response and the number of its leading bytes to discard.
-    async fn ask(
+    async fn request_from_mirror(
         &self,
         mirror: &Url,
         path: &str,
-        (had, end): (u64, Option<u64>),
+        (offset, end): (u64, Option<u64>),
     ) -> Result<(Response, u64), FetchError> {
-        let unreachable = |said: String| FetchError::new(Reason::Unreachable, said);
-        let url = beside(mirror, path).map_err(|error| unreachable(error.to_string()))?;
+        let unreachable = |detail: String| FetchError::new(ChannelErrorKind::Unreachable, detail);
+        let url = file_url(mirror, path).map_err(|error| unreachable(error.to_string()))?;
         let mut request = self.client.get(url.clone()).header(header::ACCEPT_ENCODING, "identity");
-        if had > 0 || end.is_some() {
+        if offset > 0 || end.is_some() {
             let last = end.map(|end| (end - 1).to_string()).unwrap_or_default();
-            request = request.header(header::RANGE, format!("bytes={had}-{last}"));
+            request = request.header(header::RANGE, format!("bytes={offset}-{last}"));
         }
-        let answer = match timeout(self.manners.silence, request.send()).await {
-            Err(_) => return Err(FetchError::new(Reason::Slow, format!("{url}: timed out waiting for a response"))),
-            Ok(Err(error)) if error.is_redirect() => {
-                let said = format!("{url}: {}", http::cause(&error));
-                return Err(FetchError::new(Reason::Redirected, said));
+        let response = match timeout(self.options.idle_timeout, request.send()).await {
+            Err(_) => {
+                return Err(FetchError::new(
+                    ChannelErrorKind::TooSlow,
+                    format!("{url}: timed out waiting for a response"),
+                ));
             }
-            Ok(Err(error)) => return Err(unreachable(format!("{url}: {}", http::cause(&error)))),
-            Ok(Ok(answer)) => answer,
+            Ok(Err(error)) if error.is_redirect() => {
+                let detail = format!("{url}: {}", http::describe_request_error(&error));
+                return Err(FetchError::new(ChannelErrorKind::BadRedirect, detail));
+            }
+            Ok(Err(error)) => {
+                return Err(unreachable(format!(
+                    "{url}: {}",
+                    http::describe_request_error(&error)
+                )));
+            }
+            Ok(Ok(response)) => response,
         };
-        if let Some(coding) = answer.headers().get(header::CONTENT_ENCODING)
+        if let Some(coding) = response.headers().get(header::CONTENT_ENCODING)
             && coding != "identity"
         {
             return Err(unreachable(format!(
                 "{url}: the server compressed the response, which was not requested"
             )));
         }
-        match answer.status() {
-            StatusCode::OK if end.is_some() => {
-                Err(unreachable(format!("{url}: the server ignored the range request and sent the whole file")))
+        match response.status() {
+            StatusCode::OK if end.is_some() => Err(unreachable(format!(
+                "{url}: the server ignored the range request and sent the whole file"
+            ))),
+            StatusCode::OK => Ok((response, offset)),
+            StatusCode::PARTIAL_CONTENT if range_starts_at(&response, offset) => Ok((response, 0)),
+            StatusCode::PARTIAL_CONTENT => {
+                Err(unreachable(format!("{url}: the server sent the wrong byte range")))
             }
-            StatusCode::OK => Ok((answer, had)),
-            StatusCode::PARTIAL_CONTENT if starts_at(&answer, had) => Ok((answer, 0)),
-            StatusCode::PARTIAL_CONTENT => Err(unreachable(format!("{url}: the server sent the wrong byte range"))),
-            status @ StatusCode::NOT_FOUND => Err(FetchError::absent(format!("{url}: {status}"))),
+            status @ StatusCode::NOT_FOUND => {
+                Err(FetchError::not_found(format!("{url}: {status}")))
+            }
             status => Err(unreachable(format!("{url}: {status}"))),
         }
     }
 }
 
 /// Follows a limited number of HTTP and HTTPS redirects, but never from HTTPS to HTTP.
-fn follow(attempt: redirect::Attempt<'_>) -> redirect::Action {
+fn redirect_policy(attempt: redirect::Attempt<'_>) -> redirect::Action {
     let came_by_tls = attempt.previous().iter().any(|url| url.scheme() == "https");
     let to = attempt.url().clone();
     match to.scheme() {
         "http" if came_by_tls => attempt.error(format!("redirect to {to}, which is not encrypted")),
-        "http" | "https" if attempt.previous().len() <= HOPS => attempt.follow(),
+        "http" | "https" if attempt.previous().len() <= MAX_REDIRECTS => attempt.follow(),
         "http" | "https" => attempt.error("too many redirects"),
         _ => attempt.error(format!("redirect to {to}, which is not an HTTP or HTTPS URL")),
     }
 }
 
 /// Returns whether the `Content-Range` of a partial response starts at `offset`.
-fn starts_at(answer: &Response, had: u64) -> bool {
-    let range = answer.headers().get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok());
-    range.is_some_and(|range| range.starts_with(&format!("bytes {had}-")))
+fn range_starts_at(response: &Response, offset: u64) -> bool {
+    let range = response.headers().get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok());
+    range.is_some_and(|range| range.starts_with(&format!("bytes {offset}-")))
 }
 
 /// Returns the URL of a channel file on one mirror.
-fn beside(mirror: &Url, path: &str) -> Result<Url, url::ParseError> {
-    let mut folder = mirror.clone();
-    if !folder.path().ends_with('/') {
-        folder.set_path(&format!("{}/", mirror.path()));
+fn file_url(mirror: &Url, path: &str) -> Result<Url, url::ParseError> {
+    let mut base = mirror.clone();
+    if !base.path().ends_with('/') {
+        base.set_path(&format!("{}/", mirror.path()));
     }
     // Escape `+`, because Amazon S3 reads it as a space.
-    folder.join(&path.replace('+', "%2B"))
+    base.join(&path.replace('+', "%2B"))
 }
 
-impl Download {
+impl MirrorDownload {
     /// Returns the next bytes of the download, or `None` at the end. If a mirror fails, the next
     /// mirror continues from the same offset.
     async fn next(&mut self) -> Result<Option<Bytes>, FetchError> {
         loop {
-            let Some((mirror, answer)) = &mut self.answer else {
+            let Some((mirror, response)) = &mut self.response else {
                 self.connect().await?;
                 continue;
             };
             let mirror = mirror.clone();
-            let error = match timeout(self.remote.manners.silence, answer.chunk()).await {
-                Err(_) => FetchError::new(Reason::Slow, format!("{mirror}: the transfer stalled")),
+            let error = match timeout(self.remote.options.idle_timeout, response.chunk()).await {
+                Err(_) => FetchError::new(
+                    ChannelErrorKind::TooSlow,
+                    format!("{mirror}: the transfer stalled"),
+                ),
                 Ok(Err(error)) => {
-                    let said = format!("{mirror}: {}", http::cause(&error));
-                    FetchError::new(Reason::Unreachable, said)
+                    let detail = format!("{mirror}: {}", http::describe_request_error(&error));
+                    FetchError::new(ChannelErrorKind::Unreachable, detail)
                 }
                 Ok(Ok(None)) => return Ok(None),
-                Ok(Ok(Some(piece))) => match self.take(piece).await {
+                Ok(Ok(Some(bytes))) => match self.accept_bytes(bytes).await {
                     // All bytes of this block were received before.
-                    Ok(piece) if piece.is_empty() => continue,
-                    Ok(piece) => {
-                        self.is_mixed |= self.whose.as_ref().is_some_and(|whose| *whose != mirror);
-                        self.whose = Some(mirror);
-                        return Ok(Some(piece));
+                    Ok(bytes) if bytes.is_empty() => continue,
+                    Ok(bytes) => {
+                        self.is_mixed |=
+                            self.last_mirror.as_ref().is_some_and(|whose| *whose != mirror);
+                        self.last_mirror = Some(mirror);
+                        return Ok(Some(bytes));
                     }
                     Err(error) => error,
                 },
             };
-            self.answer = None;
-            self.remote.put_last(&mirror);
-            self.last = error;
+            self.response = None;
+            self.remote.demote_mirror(&mirror);
+            self.last_error = error;
         }
     }
 
     /// Abandons the current mirror, so that the download continues on the next one.
-    fn give_up(&mut self, why: impl Display) {
-        if let Some((mirror, _)) = self.answer.take() {
-            self.remote.put_last(&mirror);
-            self.last = FetchError::new(Reason::TooShort, format!("{mirror}: {why}"));
+    fn abandon_mirror(&mut self, why: impl Display) {
+        if let Some((mirror, _)) = self.response.take() {
+            self.remote.demote_mirror(&mirror);
+            self.last_error =
+                FetchError::new(ChannelErrorKind::TooShort, format!("{mirror}: {why}"));
         }
     }
 
     /// Closes the current response and makes its mirror the next one to try.
-    fn ask_alone(&mut self) {
-        self.left.splice(0..0, self.answer.take().map(|(mirror, _)| mirror));
+    fn retry_current_mirror(&mut self) {
+        self.untried_mirrors.splice(0..0, self.response.take().map(|(mirror, _)| mirror));
     }
 
     /// Discards the download's progress and restarts it at the offset `start`.
-    fn begin_again(&mut self, start: u64) {
-        (self.had, self.skip, self.whose, self.is_mixed) = (start, 0, None, false);
+    fn restart_at(&mut self, start: u64) {
+        (self.offset, self.skip, self.last_mirror, self.is_mixed) = (start, 0, None, false);
     }
 
     /// Opens a response from the next mirror that accepts the request.
     async fn connect(&mut self) -> Result<(), FetchError> {
-        while !self.left.is_empty() {
-            let mirror = self.left.remove(0);
-            match self.remote.ask(&mirror, &self.path, (self.had, self.end)).await {
-                Ok((answer, skip)) => {
-                    self.answer = Some((mirror, answer));
+        while !self.untried_mirrors.is_empty() {
+            let mirror = self.untried_mirrors.remove(0);
+            match self
+                .remote
+                .request_from_mirror(&mirror, &self.path, (self.offset, self.end))
+                .await
+            {
+                Ok((response, skip)) => {
+                    self.response = Some((mirror, response));
                     self.skip = skip;
-                    self.began = Instant::now();
-                    self.since = 0;
+                    self.response_started = Instant::now();
+                    self.response_bytes = 0;
                     return Ok(());
                 }
                 Err(error) => {
-                    self.remote.put_last(&mirror);
-                    self.last = error;
+                    self.remote.demote_mirror(&mirror);
+                    self.last_error = error;
                 }
             }
         }
-        Err(self.last.clone())
+        Err(self.last_error.clone())
     }
 
     /// Enforces the minimum and maximum download rates, and returns the part of `bytes` that was
     /// not received before.
-    async fn take(&mut self, piece: Bytes) -> Result<Bytes, FetchError> {
-        let length = u64::try_from(piece.len()).unwrap_or(u64::MAX);
-        self.since += length;
-        let Manners { silence, slowest, .. } = self.remote.manners;
-        let elapsed = self.began.elapsed();
-        let least = slowest.saturating_mul(elapsed.as_secs());
-        if elapsed > silence && self.since < least {
-            let rate = self.since / elapsed.as_secs().max(1);
-            return Err(FetchError::new(Reason::Slow, format!("{}: {rate} bytes/s", self.path)));
+    async fn accept_bytes(&mut self, bytes: Bytes) -> Result<Bytes, FetchError> {
+        let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        self.response_bytes += length;
+        let DownloadOptions { idle_timeout: silence, min_rate: slowest, .. } = self.remote.options;
+        let elapsed = self.response_started.elapsed();
+        let min_bytes = slowest.saturating_mul(elapsed.as_secs());
+        if elapsed > silence && self.response_bytes < min_bytes {
+            let rate = self.response_bytes / elapsed.as_secs().max(1);
+            return Err(FetchError::new(
+                ChannelErrorKind::TooSlow,
+                format!("{}: {rate} bytes/s", self.path),
+            ));
         }
-        let pause = self.remote.manners.pause(self.since, elapsed);
+        let pause = self.remote.options.throttle_delay(self.response_bytes, elapsed);
         if !pause.is_zero() {
             sleep(pause).await;
         }
-        let again = self.skip.min(length);
-        self.skip -= again;
-        self.had += length - again;
-        Ok(piece.slice(usize::try_from(again).unwrap_or(usize::MAX)..))
+        let repeated = self.skip.min(length);
+        self.skip -= repeated;
+        self.offset += length - repeated;
+        Ok(bytes.slice(usize::try_from(repeated).unwrap_or(usize::MAX)..))
     }
 }
 
 #[async_trait]
-impl Transport for Remote {
+impl Transport for MirrorTransport {
     async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
         let failed = |url: &Url, error: FetchError| {
-            let kind = if error.absent {
+            let kind = if error.is_not_found {
                 TransportErrorKind::FileNotFound
             } else {
                 TransportErrorKind::Other
             };
             TransportError::new_with_cause(kind, url, error)
         };
-        let path = lockkeeper_channel::client::relative(&url)
-            .map_err(|error| failed(&url, FetchError::new(Reason::Name, error.to_string())))?;
-        let mut download = self.download(path);
+        let path = lockkeeper_channel::client::relative_path(&url).map_err(|error| {
+            failed(&url, FetchError::new(ChannelErrorKind::UnsafeName, error.to_string()))
+        })?;
+        let mut download = self.new_download(path);
         download.connect().await.map_err(|error| failed(&url, error))?;
-        let pieces = stream::try_unfold((download, url), move |(mut download, url)| async move {
+        let blocks = stream::try_unfold((download, url), move |(mut download, url)| async move {
             match download.next().await {
-                Ok(Some(piece)) => Ok(Some((piece, (download, url)))),
+                Ok(Some(bytes)) => Ok(Some((bytes, (download, url)))),
                 Ok(None) => Ok(None),
                 Err(error) => Err(failed(&url, error)),
             }
         });
         // `tough` requires a `Sync` stream, although the stream is never shared.
-        Ok(Box::pin(SyncStream::new(pieces)))
+        Ok(Box::pin(SyncStream::new(blocks)))
     }
 }
 
@@ -400,18 +431,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_than_is_wanted_is_taken_in_any_time() {
+    fn throttle_delay_enforces_the_rate_limit() {
         let (second, limit) = (Duration::from_secs(1), 100_000);
-        let slowly = Manners { fastest: limit, ..Manners::default() };
-        assert_eq!(slowly.pause(limit, Duration::ZERO), second);
-        assert_eq!(slowly.pause(limit, second), Duration::ZERO);
-        assert_eq!(slowly.pause(3 * limit, second), 2 * second);
+        let limited = DownloadOptions { max_rate: limit, ..DownloadOptions::default() };
+        assert_eq!(limited.throttle_delay(limit, Duration::ZERO), second);
+        assert_eq!(limited.throttle_delay(limit, second), Duration::ZERO);
+        assert_eq!(limited.throttle_delay(3 * limit, second), 2 * second);
         // The total time depends only on the total size, not on how the data is split into blocks.
         let mut elapsed = Duration::ZERO;
-        for had in (1..=50).map(|piece| piece * 16_384) {
-            elapsed += slowly.pause(had, elapsed);
+        for received in (1..=50).map(|block| block * 16_384) {
+            elapsed += limited.throttle_delay(received, elapsed);
         }
         assert_eq!(elapsed, Duration::from_millis(50 * 16_384 * 1000 / limit));
-        assert_eq!(Manners::default().pause(u64::MAX, Duration::ZERO), Duration::ZERO);
+        assert_eq!(
+            DownloadOptions::default().throttle_delay(u64::MAX, Duration::ZERO),
+            Duration::ZERO
+        );
     }
 }

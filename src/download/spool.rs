@@ -10,15 +10,15 @@ use std::{
 };
 
 use futures_util::stream;
-use lockkeeper_channel::{client, folder::Folder, recorder::collect};
+use lockkeeper_channel::{client, directory::DirectoryTransport, recorder::collect_limited};
 use lockkeeper_host::state_file;
 use tough::{Transport, TransportError, TransportStream, async_trait};
 use url::Url;
 
 /// The maximum size of a spooled file. The channel client rejects larger documents anyway.
-const MOST: usize = 65 * 1024 * 1024;
+const MAX_FILE_SIZE: usize = 65 * 1024 * 1024;
 /// The only channel file whose contents change under the same name.
-const TIMESTAMP: &str = "metadata/timestamp.json";
+const TIMESTAMP_PATH: &str = "metadata/timestamp.json";
 
 /// A caching transport that fetches from `inner` only the files missing from the spool directory.
 /// Files with a version number or digest in their name never change. Clones share the record of
@@ -26,13 +26,13 @@ const TIMESTAMP: &str = "metadata/timestamp.json";
 #[derive(Clone, Debug)]
 pub struct Spool<T> {
     path: PathBuf,
-    folder: Folder,
+    cache: DirectoryTransport,
     inner: T,
     /// Whether to ignore the spool directory and fetch every file again.
-    anew: bool,
+    bypass_cache: bool,
     /// The requested files by path, with their contents if downloaded, or `None` if read from the
     /// spool.
-    seen: Arc<Mutex<BTreeMap<String, Option<Vec<u8>>>>>,
+    requested: Arc<Mutex<BTreeMap<String, Option<Vec<u8>>>>>,
 }
 
 impl<T> Spool<T> {
@@ -41,21 +41,22 @@ impl<T> Spool<T> {
     pub fn new(path: &Path, inner: T) -> Self {
         Self {
             path: path.to_owned(),
-            folder: Folder::new(path),
+            cache: DirectoryTransport::new(path),
             inner,
-            anew: false,
-            seen: Arc::default(),
+            bypass_cache: false,
+            requested: Arc::default(),
         }
     }
 
     /// Writes the downloaded files to the spool directory and keeps the existing ones. The
     /// timestamp is replaced last, so a reader sees either the old channel or the complete new one.
-    pub fn add(&self) -> io::Result<()> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn save(&self) -> io::Result<()> {
+        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
         for part in ["metadata", "targets"] {
             fs::create_dir_all(self.path.join(part))?;
         }
-        let (last, first): (Vec<_>, Vec<_>) = seen.iter().partition(|(path, _)| *path == TIMESTAMP);
+        let (last, first): (Vec<_>, Vec<_>) =
+            requested.iter().partition(|(path, _)| *path == TIMESTAMP_PATH);
         for (path, text) in first.into_iter().chain(last) {
             if let Some(text) = text {
                 state_file::replace(&self.path.join(path), text, 0o644)?;
@@ -66,9 +67,9 @@ impl<T> Spool<T> {
 
     /// Saves the downloaded files like [`Self::save`], then deletes all files that were not
     /// requested, except root metadata.
-    pub fn keep(&self) -> io::Result<()> {
-        self.add()?;
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn save_and_prune(&self) -> io::Result<()> {
+        self.save()?;
+        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
         for part in ["metadata", "targets"] {
             for entry in fs::read_dir(self.path.join(part))? {
                 let entry = entry?;
@@ -76,7 +77,8 @@ impl<T> Spool<T> {
                 let is_kept = |name: &str| {
                     // Keep all TUF roots, because a client may need to follow the chain from an old
                     // root.
-                    name.ends_with(".root.json") || seen.contains_key(&format!("{part}/{name}"))
+                    name.ends_with(".root.json")
+                        || requested.contains_key(&format!("{part}/{name}"))
                 };
                 if !name.to_str().is_some_and(is_kept) {
                     fs::remove_file(entry.path())?;
@@ -88,35 +90,35 @@ impl<T> Spool<T> {
 
     /// Returns whether any file was read from the spool directory instead of being downloaded.
     #[must_use]
-    pub(crate) fn has_served(&self) -> bool {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.values().any(Option::is_none)
+    pub(crate) fn has_cache_hits(&self) -> bool {
+        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+        requested.values().any(Option::is_none)
     }
 
     /// Returns a spool that downloads every file again, for use when a cached file may be corrupt.
     #[must_use]
-    pub(crate) fn anew(self) -> Self {
-        Self { anew: true, seen: Arc::default(), ..self }
+    pub(crate) fn without_cache(self) -> Self {
+        Self { bypass_cache: true, requested: Arc::default(), ..self }
     }
 
-    fn note(&self, path: String, text: Option<Vec<u8>>) {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).insert(path, text);
+    fn record_request(&self, path: String, text: Option<Vec<u8>>) {
+        self.requested.lock().unwrap_or_else(PoisonError::into_inner).insert(path, text);
     }
 }
 
 #[async_trait]
 impl<T: Transport + Clone + 'static> Transport for Spool<T> {
     async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
-        let path = client::relative(&url).unwrap_or_default();
-        if path != TIMESTAMP
-            && !self.anew
-            && let Ok(stream) = self.folder.fetch(url.clone()).await
+        let path = client::relative_path(&url).unwrap_or_default();
+        if path != TIMESTAMP_PATH
+            && !self.bypass_cache
+            && let Ok(stream) = self.cache.fetch(url.clone()).await
         {
-            self.note(path, None);
+            self.record_request(path, None);
             return Ok(stream);
         }
-        let text = collect(self.inner.fetch(url).await?, MOST).await?;
-        self.note(path, Some(text.clone()));
+        let text = collect_limited(self.inner.fetch(url).await?, MAX_FILE_SIZE).await?;
+        self.record_request(path, Some(text.clone()));
         Ok(Box::pin(stream::iter([Ok(text.into())])))
     }
 }

@@ -9,28 +9,28 @@ use tracing::{debug, warn};
 use zbus::{Connection, fdo, message::Header, proxy::CacheProperties};
 
 /// How long the executor must be idle before it checks for configuration changes.
-const BETWEEN: Duration = Duration::from_millis(500);
+const CONFIG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Counts the D-Bus calls in progress.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Calls(Arc<watch::Sender<usize>>);
+pub(super) struct CallCounter(Arc<watch::Sender<usize>>);
 
 /// Counts as one D-Bus call in progress until dropped.
-pub(super) struct Call(Calls);
+pub(super) struct CallGuard(CallCounter);
 
-impl Calls {
+impl CallCounter {
     /// Accepts and counts a D-Bus call if the sender's user id is in `allowed`.
     pub(super) async fn admit(
         &self,
         allowed: &[u32],
         bus: &Connection,
         header: &Header<'_>,
-    ) -> Result<Call, Error> {
-        let call = self.begin();
-        let verb = header.member().map(ToString::to_string).unwrap_or_default();
+    ) -> Result<CallGuard, Error> {
+        let call = self.begin_call();
+        let method = header.member().map(ToString::to_string).unwrap_or_default();
         let denied = |why: &dyn Display| {
-            warn!("{verb} refused: {why}");
-            Error::AccessDenied(format!("permission denied for {verb}: {why}"))
+            warn!("{method} refused: {why}");
+            Error::AccessDenied(format!("permission denied for {method}: {why}"))
         };
         let sender = header.sender().ok_or_else(|| denied(&"the caller has no bus name"))?;
         let daemon = fdo::DBusProxy::builder(bus).cache_properties(CacheProperties::No);
@@ -40,13 +40,13 @@ impl Calls {
         if !allowed.contains(&user) {
             return Err(denied(&format!("user {user} is neither root nor lockkeeper")));
         }
-        debug!("{verb} called by user {user}");
+        debug!("{method} called by user {user}");
         Ok(call)
     }
 
-    fn begin(&self) -> Call {
+    fn begin_call(&self) -> CallGuard {
         self.0.send_modify(|count| *count += 1);
-        Call(self.clone())
+        CallGuard(self.clone())
     }
 
     pub(super) fn count(&self) -> usize {
@@ -54,7 +54,7 @@ impl Calls {
     }
 
     /// Waits until no call has been in progress for the duration `idle`.
-    pub(super) async fn unused(&self, idle: Duration) {
+    pub(super) async fn wait_until_idle(&self, idle: Duration) {
         let mut count = self.0.subscribe();
         loop {
             // `self` keeps the watch channel's sender alive, so neither wait can fail.
@@ -69,21 +69,21 @@ impl Calls {
 /// Waits until the executor is idle and `[workloads]` or `[services]` under `root` has changed. The
 /// executor then exits, so that the next call starts a process with the new settings. An unreadable
 /// configuration does not count as a change.
-pub(super) async fn outdated(calls: &Calls, root: &Path) {
+pub(super) async fn wait_for_config_change(calls: &CallCounter, root: &Path) {
     let read = || {
         let settings = config::load(root).ok()?.settings;
         Some((settings.workloads, settings.services))
     };
-    let begun_with = read();
+    let initial = read();
     loop {
-        calls.unused(BETWEEN).await;
-        if read().is_some_and(|now| begun_with.as_ref() != Some(&now)) {
+        calls.wait_until_idle(CONFIG_POLL_INTERVAL).await;
+        if read().is_some_and(|now| initial.as_ref() != Some(&now)) {
             return;
         }
     }
 }
 
-impl Drop for Call {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         self.0.0.send_modify(|count| *count -= 1);
     }
@@ -96,22 +96,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_changed_configuration_is_noticed_between_calls_and_a_broken_one_is_not() {
+    async fn config_change_is_detected_only_when_idle_and_valid() {
         let root = tempfile::tempdir().unwrap();
         let file = root.path().join("etc/lockkeeper/lockkeeper.toml");
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(&file, "[workloads]\nignore = [\"a\"]\n").unwrap();
-        let calls = Calls::default();
-        let watch = outdated(&calls, root.path());
+        let calls = CallCounter::default();
+        let watch = wait_for_config_change(&calls, root.path());
         tokio::pin!(watch);
-        let soon = BETWEEN * 3;
+        let soon = CONFIG_POLL_INTERVAL * 3;
         assert!(timeout(soon, &mut watch).await.is_err());
         fs::write(&file, "[workloads\n").unwrap();
-        assert!(timeout(soon, &mut watch).await.is_err(), "an invalid configuration must be ignored");
-        let call = calls.begin();
+        assert!(
+            timeout(soon, &mut watch).await.is_err(),
+            "an invalid configuration must be ignored"
+        );
+        let call = calls.begin_call();
         fs::write(&file, "[workloads]\nignore = [\"b\"]\n").unwrap();
         assert!(timeout(soon, &mut watch).await.is_err(), "a call is still in progress");
         drop(call);
-        timeout(BETWEEN * 10, watch).await.unwrap();
+        timeout(CONFIG_POLL_INTERVAL * 10, watch).await.unwrap();
     }
 }

@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use lockkeeper_channel::{
-    ChannelError, Reason,
-    client::Client,
-    folder::Folder,
-    look::{Look, look},
+    ChannelError, ChannelErrorKind,
+    check::{ChannelCheck, check_channel},
+    client::ChannelClient,
+    directory::DirectoryTransport,
 };
-use lockkeeper_config::settings::Channel;
+use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::{
     channel::{
-        allowed::{Allowed, Lack, NewerVersions},
-        choose::Node,
-        followed::{Memory, Report, RolledBack, SCHEMA, Source},
-        paced::Paced,
-        pins::Pin,
+        allowed::{AllowedPackages, NewerVersions, VersionMismatch},
+        choose::ChannelNode,
+        pacing::PacerResponse,
+        pins::ImagePin,
         release::Release,
+        release_state::{ChannelReport, NodeReleaseState, PlanRelease, RollbackTiming, SCHEMA},
     },
     packages::{
         choice::KeptBack,
@@ -34,26 +34,23 @@ use lockkeeper_host::{
 use lockkeeper_packages::{self as packages, PackageError, PackageManager, package_manager, plans};
 use semver::Version;
 
-use crate::packages::objection::Objection;
+use crate::packages::blocker::PlanBlocker;
 
 /// The directory into which the agent downloads channel metadata.
-pub(crate) const SPOOL: &str = "/var/lib/lockkeeper/channel/spool";
+pub(crate) const SPOOL_DIR: &str = "/var/lib/lockkeeper/channel/spool";
 
 /// A failure to determine what the channel allows this node to install.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
     /// The channel's metadata could not be read or verified.
     #[error("cannot use channel {name}")]
-    Channel {
-        name: String,
-        source: ChannelError,
-    },
+    Channel { name: String, source: ChannelError },
     /// A pacing server is configured, but the agent passed no response from it.
     #[error("pacing server {0} has not reported which release may be installed next")]
-    NotAsked(String),
+    NoPacingResponse(String),
     /// The stored release history could not be read or written.
     #[error(transparent)]
-    Memory(#[from] StateFileError),
+    History(#[from] StateFileError),
     #[error("cannot parse lockkeeper's own version")]
     Version(#[from] semver::Error),
     #[error(transparent)]
@@ -62,22 +59,22 @@ pub enum FollowError {
 
 /// The directories that hold channel data.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct ChannelDirs {
     /// The agent's untrusted downloads of channel metadata.
     pub spool: PathBuf,
     /// The executor's own channel state: verified metadata and release history.
-    pub memory: PathBuf,
+    pub state_dir: PathBuf,
 }
 
-impl Places {
+impl ChannelDirs {
     /// Returns the directories of an installed system, with the executor's files under `state`.
     #[must_use]
     pub fn system(state: &Path) -> Self {
-        Self { spool: PathBuf::from(SPOOL), memory: state.join("channel") }
+        Self { spool: PathBuf::from(SPOOL_DIR), state_dir: state.join("channel") }
     }
 
-    fn file(&self) -> PathBuf {
-        self.memory.join("releases.json")
+    fn history_file(&self) -> PathBuf {
+        self.state_dir.join("releases.json")
     }
 
     /// Loads this node's release history.
@@ -85,52 +82,52 @@ impl Places {
     /// # Errors
     /// Fails if the file is unreadable. Using an empty history instead would forget failed
     /// releases.
-    pub fn recall(&self) -> Result<Memory, StateFileError> {
-        Ok(state_file::read(&self.file(), SCHEMA)?.unwrap_or_default())
+    pub fn load_history(&self) -> Result<NodeReleaseState, StateFileError> {
+        Ok(state_file::read(&self.history_file(), SCHEMA)?.unwrap_or_default())
     }
 
     /// Removes a release from the denied list, because an admin allowed it or it proved healthy.
-    pub fn forgive(&self, version: &Version) -> Result<(), StateFileError> {
-        let mut memory = self.recall()?;
+    pub fn allow_release(&self, version: &Version) -> Result<(), StateFileError> {
+        let mut memory = self.load_history()?;
         if memory.allow(version) {
-            self.remember(&memory)?;
+            self.save_history(&memory)?;
         }
         Ok(())
     }
 
     /// Records that a release is fully or partly installed, and returns the updated history.
-    fn runs(&self, source: &Source) -> Result<Memory, StateFileError> {
-        let mut memory = self.recall()?;
-        if memory.runs(&source.version, source.complete) {
+    fn record_installed(&self, source: &PlanRelease) -> Result<NodeReleaseState, StateFileError> {
+        let mut memory = self.load_history()?;
+        if memory.record_installed(&source.version, source.complete) {
             let part = if source.complete { "" } else { "part of " };
             tracing::info!("{part}release {} is installed", source.version);
-            self.remember(&memory)?;
+            self.save_history(&memory)?;
         }
         Ok(memory)
     }
 
-    fn remember(&self, memory: &Memory) -> Result<(), StateFileError> {
-        state_file::write(&self.file(), memory)
+    fn save_history(&self, memory: &NodeReleaseState) -> Result<(), StateFileError> {
+        state_file::write(&self.history_file(), memory)
     }
 }
 
 /// The packages and images that the followed channel currently allows on this node.
 #[derive(Debug)]
-pub struct Following {
+pub struct ChannelOffer {
     /// The package versions that may be installed.
-    pub allowed: Allowed,
+    pub allowed: AllowedPackages,
     /// The release that the allowed packages belong to, and its expiry. `None` if no release
     /// applies.
-    source: Option<Source>,
+    source: Option<PlanRelease>,
     /// The container images that the release pins.
-    images: Option<Vec<Pin>>,
+    images: Option<Vec<ImagePin>>,
     /// The release's system image for machines with image slots, and whether the release also
     /// offers packages.
     pub(super) image: Option<(SystemImage, bool)>,
     /// When the channel's metadata was verified, and when it expires. `None` if it has expired.
-    believed: Option<(Timestamp, Timestamp)>,
+    validity: Option<(Timestamp, Timestamp)>,
     /// The channel status that is shown to administrators.
-    pub report: Report,
+    pub report: ChannelReport,
 }
 
 /// Verifies the downloaded channel metadata and selects the release for the node with the id
@@ -139,108 +136,117 @@ pub struct Following {
 /// # Errors
 /// Fails if the metadata cannot be read or verified, or if a configured pacing server has not
 /// responded. An expired channel is not an error: it allows nothing.
-pub async fn follow(
+pub async fn evaluate_channel(
     layout: &Layout,
-    places: &Places,
-    channel: &Channel,
+    dirs: &ChannelDirs,
+    channel: &ChannelSettings,
     node: String,
-    paced: Option<Paced>,
-) -> Result<Following, FollowError> {
-    let mut memory = places.recall()?;
-    let unasked = channel.pacer.as_ref().filter(|_| paced.is_none());
+    paced: Option<PacerResponse>,
+) -> Result<ChannelOffer, FollowError> {
+    let mut memory = dirs.load_history()?;
+    let unanswered_pacer = channel.pacer.as_ref().filter(|_| paced.is_none());
     // Without a response from the pacing server, consider only the previously allowed release. The
     // channel may have recalled that release since.
-    let before =
-        || Paced { versions: memory.allowed.iter().cloned().collect(), ..Paced::default() };
-    let paced = paced.or_else(|| unasked.map(|_| before()));
-    let node = Node::of(&memory, node, channel.within.clone(), paced)?;
-    let client = Client::new(&channel.root, &places.memory.join("seen"));
+    let previously_allowed = || PacerResponse {
+        versions: memory.allowed.iter().cloned().collect(),
+        ..PacerResponse::default()
+    };
+    let paced = paced.or_else(|| unanswered_pacer.map(|_| previously_allowed()));
+    let node = ChannelNode::from_state(&memory, node, channel.within.clone(), paced)?;
+    let client = ChannelClient::new(&channel.root, &dirs.state_dir.join("seen"));
     let name = &channel.name;
     let now = clock::wall();
-    let seen = look(&client, Folder::new(&places.spool), name, &node, now).await;
-    let Look { release, back, until, mut report, .. } = match seen {
-        Ok(look) => look,
-        Err(error) if error.reason == Reason::Expired => return Ok(stale(name, &node, &error)),
-        Err(source) => return Err(FollowError::Channel { name: name.clone(), source }),
-    };
-    if let Some(pacer) = unasked {
+    let selection =
+        check_channel(&client, DirectoryTransport::new(&dirs.spool), name, &node, now).await;
+    let ChannelCheck { release, is_rollback: back, valid_until: until, mut report, .. } =
+        match selection {
+            Ok(look) => look,
+            Err(error) if error.kind == ChannelErrorKind::Expired => {
+                return Ok(expired_offer(name, &node, &error));
+            }
+            Err(source) => return Err(FollowError::Channel { name: name.clone(), source }),
+        };
+    if let Some(pacer) = unanswered_pacer {
         if release.as_ref().map(|release| &release.version) != memory.allowed.as_ref() {
-            memory.note(None, None);
-            places.remember(&memory)?;
+            memory.record_allowed(None, None);
+            dirs.save_history(&memory)?;
         }
-        return Err(FollowError::NotAsked(pacer.url().to_string()));
+        return Err(FollowError::NoPacingResponse(pacer.url().to_string()));
     }
     let believed = Some((now, until));
     let mut image = None;
     let allowed = if let Some(release) = &release {
-        let system = packages::this_system().await?;
-        let variants = package_manager::of(layout)?.cpu_variants().await?;
+        let system = packages::distribution_and_arch().await?;
+        let variants = package_manager::detect(layout)?.cpu_variants().await?;
         let sets = || release.usable_sets(&system, &variants);
         let has_packages = sets().next().is_some_and(|set| !set.packages.is_empty());
         image = sets().find_map(|set| Some((set.image.clone()?, has_packages)));
-        let newer = if back { NewerVersions::Replace } else { NewerVersions::Keep };
-        Allowed::by(name, release, &system, &variants, newer)
+        let newer = if back { NewerVersions::Downgrade } else { NewerVersions::Keep };
+        AllowedPackages::from_release(name, release, &system, &variants, newer)
     } else {
         let why = report.held.first().cloned();
-        Allowed::nothing(why.unwrap_or_else(|| format!("{name} has no release for this node")))
+        AllowedPackages::nothing(
+            why.unwrap_or_else(|| format!("{name} has no release for this node")),
+        )
     };
-    if let Some(why) = allowed.why_nothing() {
+    if let Some(why) = allowed.blocked_reason() {
         if !report.held.iter().any(|held| held == why) {
             report.held.push(why.to_owned());
         }
-        return Ok(Following {
+        return Ok(ChannelOffer {
             allowed,
             source: None,
             images: None,
             image: None,
-            believed,
+            validity: believed,
             report,
         });
     }
     let images = release.as_ref().and_then(|release| release.images.clone());
-    let source = release.map(|Release { version, .. }| Source { version, until, complete: false });
-    Ok(Following { allowed, source, images, image, believed, report })
+    let source =
+        release.map(|Release { version, .. }| PlanRelease { version, until, complete: false });
+    Ok(ChannelOffer { allowed, source, images, image, validity: believed, report })
 }
 
 /// Returns an offer that allows nothing. Expired metadata may mean that an attacker is withholding
 /// newer metadata.
-fn stale(name: &str, node: &Node, error: &ChannelError) -> Following {
-    let report = Report {
+fn expired_offer(name: &str, node: &ChannelNode, error: &ChannelError) -> ChannelOffer {
+    let report = ChannelReport {
         channel: name.to_owned(),
         current: node.current.clone(),
         partial: node.partial.clone(),
         problem: Some(error.to_string()),
-        ..Report::default()
+        ..ChannelReport::default()
     };
     let why = format!("{name} is no longer trusted: {error}");
-    let allowed = Allowed::nothing(why);
-    Following { allowed, source: None, images: None, image: None, believed: None, report }
+    let allowed = AllowedPackages::nothing(why);
+    ChannelOffer { allowed, source: None, images: None, image: None, validity: None, report }
 }
 
-impl Following {
+impl ChannelOffer {
     /// Stores which release is allowed. Call this before the update check, so that a staged plan of
     /// another release cannot start even if the check fails.
-    pub fn note(&self, places: &Places) -> Result<(), StateFileError> {
-        let mut memory = places.recall()?;
+    pub fn save_allowed_release(&self, dirs: &ChannelDirs) -> Result<(), StateFileError> {
+        let mut memory = dirs.load_history()?;
         let allowed = self.source.as_ref().map(|source| source.version.clone());
-        let mut news = memory.note(allowed, self.images.as_deref());
-        if let Some((now, until)) = self.believed {
-            news |= memory.believed(now, until);
+        let mut changed = memory.record_allowed(allowed, self.images.as_deref());
+        if let Some((now, until)) = self.validity {
+            changed |= memory.record_verified(now, until);
         }
-        if news {
-            places.remember(&memory)?;
+        if changed {
+            dirs.save_history(&memory)?;
         }
         Ok(())
     }
 
     /// Returns the allowed release, if any.
     #[must_use]
-    pub fn source(&self) -> Option<&Source> {
+    pub fn source(&self) -> Option<&PlanRelease> {
         self.source.as_ref()
     }
 
     /// Marks the release as complete because its system image is running or planned.
-    pub(super) fn is_image(&mut self) {
+    pub(super) fn mark_complete_by_image(&mut self) {
         if let Some(source) = &mut self.source {
             source.complete = true;
         }
@@ -249,48 +255,49 @@ impl Following {
     /// Records which packages of the release would still be missing after `plan` is installed.
     /// Packages that an admin holds back do not count, nor do newer installed versions unless the
     /// release is a downgrade.
-    pub async fn compare(
+    pub async fn record_missing_packages(
         &mut self,
         manager: &dyn PackageManager,
         plan: Option<&Plan>,
         kept: &[KeptBack],
     ) -> Result<(), PackageError> {
         let Some(source) = &mut self.source else { return Ok(()) };
-        let mut have = manager.installed().await?;
+        let mut versions = manager.installed_versions().await?;
         for change in plan.iter().flat_map(|plan| &plan.packages) {
             let key = format!("{}:{}", change.name, change.arch);
-            have.retain(|known, _| !self.allowed.is_same(known, &key));
-            have.insert(key, change.to.clone());
+            versions.retain(|known, _| !self.allowed.is_same_package(known, &key));
+            versions.insert(key, change.to.clone());
         }
-        let stays = |package: &str| {
-            let is_it = |kept: &&KeptBack| {
-                self.allowed.is_same(&format!("{}:{}", kept.name, kept.arch), package)
+        let is_held_by_admin = |package: &str| {
+            let is_same_package = |kept: &&KeptBack| {
+                self.allowed.is_same_package(&format!("{}:{}", kept.name, kept.arch), package)
             };
-            kept.iter().find(is_it).is_some_and(|kept| kept.why.code.is_by_admin())
+            kept.iter().find(is_same_package).is_some_and(|kept| kept.why.code.is_by_admin())
         };
-        let back = self.allowed.leads_back();
-        let missing = |lack: &Lack<'_>| {
-            (back || !manager.is_newer(lack.installed, &lack.wanted.version))
-                && !stays(lack.package)
+        let is_downgrade = self.allowed.requires_downgrade();
+        let missing = |lack: &VersionMismatch<'_>| {
+            (is_downgrade || !manager.is_newer(lack.installed, &lack.wanted.version))
+                && !is_held_by_admin(lack.package)
         };
-        let lacks = self.allowed.lacks(&have).into_iter().filter(missing);
-        let words = |lack: Lack<'_>| format!("{} {}", lack.package, lack.wanted.version);
-        self.report.lacks = lacks.map(words).collect();
-        source.complete = self.report.lacks.is_empty();
+        let lacks = self.allowed.version_mismatches(&versions).into_iter().filter(missing);
+        let describe =
+            |lack: VersionMismatch<'_>| format!("{} {}", lack.package, lack.wanted.version);
+        self.report.unavailable = lacks.map(describe).collect();
+        source.complete = self.report.unavailable.is_empty();
         Ok(())
     }
 
     /// Returns the channel status for administrators. If there is no plan and no package is
     /// missing, also records the release as installed.
-    pub fn settled(
+    pub fn into_report(
         mut self,
-        places: &Places,
+        dirs: &ChannelDirs,
         plan: Option<&Plan>,
-    ) -> Result<Report, StateFileError> {
+    ) -> Result<ChannelReport, StateFileError> {
         if let (None, Some(source)) = (plan, &self.source)
             && source.complete
         {
-            let memory = places.runs(source)?;
+            let memory = dirs.record_installed(source)?;
             (self.report.current, self.report.partial) = (memory.current, memory.partial);
             if self.report.current == self.report.target {
                 self.report.target = None;
@@ -301,38 +308,42 @@ impl Following {
 }
 
 /// Records the release of a confirmed plan as fully or partly installed on this node.
-pub fn confirmed(places: &Places, layout: &Layout, id: &PlanId) -> Result<(), FollowError> {
-    let Some(source) = plans::source(layout, id)? else { return Ok(()) };
-    if !plans::is_gone_back_from(layout, id)? {
-        places.forgive(&source.version)?;
+pub fn confirm_release(
+    dirs: &ChannelDirs,
+    layout: &Layout,
+    id: &PlanId,
+) -> Result<(), FollowError> {
+    let Some(source) = plans::release_source(layout, id)? else { return Ok(()) };
+    if !plans::has_rollback_started(layout, id)? {
+        dirs.allow_release(&source.version)?;
     }
-    places.runs(&source)?;
+    dirs.record_installed(&source)?;
     Ok(())
 }
 
 /// Returns the reason why a plan's release may no longer be installed, if there is one.
-pub fn against(
-    places: &Places,
+pub fn release_blocker(
+    dirs: &ChannelDirs,
     layout: &Layout,
     id: &PlanId,
     now: Timestamp,
-) -> Result<Option<Objection>, PackageError> {
-    let Some(source) = plans::source(layout, id)? else {
-        return Ok(Some(Objection::NoRelease));
+) -> Result<Option<PlanBlocker>, PackageError> {
+    let Some(source) = plans::release_source(layout, id)? else {
+        return Ok(Some(PlanBlocker::NoRelease));
     };
-    Ok(places.recall()?.against(&source, now).map(Objection::Release))
+    Ok(dirs.load_history()?.plan_obstacle(&source, now).map(PlanBlocker::Release))
 }
 
 /// Denies the release of a plan that is being rolled back, so that this node does not retry it.
-pub fn deny(places: &Places, layout: &Layout, id: &PlanId) -> Result<(), FollowError> {
-    let Some(source) = plans::source(layout, id)? else { return Ok(()) };
-    let mut memory = places.recall()?;
+pub fn deny_release(dirs: &ChannelDirs, layout: &Layout, id: &PlanId) -> Result<(), FollowError> {
+    let Some(source) = plans::release_source(layout, id)? else { return Ok(()) };
+    let mut memory = dirs.load_history()?;
     let when = match plans::confirmed_at(layout, id)? {
-        Some(_) => RolledBack::AfterConfirmation,
-        None => RolledBack::BeforeConfirmation,
+        Some(_) => RollbackTiming::AfterConfirmation,
+        None => RollbackTiming::BeforeConfirmation,
     };
     if memory.deny(source.version, id.clone(), when) {
-        places.remember(&memory)?;
+        dirs.save_history(&memory)?;
     }
     Ok(())
 }

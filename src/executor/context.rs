@@ -7,9 +7,12 @@ use std::{
 };
 
 use jiff::Timestamp;
-use lockkeeper_config::settings::{Resurrected, Services, Settings, Workloads};
+use lockkeeper_config::settings::{
+    ResurrectedPolicy, ServiceRestartSettings, Settings, WorkloadSettings,
+};
 use lockkeeper_core::workloads::{
-    cluster::Managers, record::Record, tries::Tries, workload_state::Restarts,
+    cluster::ClusterManagers, record::WorkloadRecord, start_attempts::StartAttempts,
+    workload_state::RestartCounts,
 };
 use lockkeeper_host::layout::Layout;
 use lockkeeper_systemd::Systemd;
@@ -18,22 +21,22 @@ use super::{channel, work_lock::WorkLock};
 
 /// The progress of restoring workloads after an update.
 #[derive(Debug, Default)]
-pub(super) struct Bringing {
+pub(super) struct RestoreProgress {
     /// The start attempts for each workload, with their error messages.
-    pub(super) tries: Tries,
+    pub(super) tries: StartAttempts,
     /// The workloads that were down at the last health check and should be started again.
     pub(super) down: BTreeSet<String>,
     /// When the first restore pass over all workloads finished.
-    pub(super) restored: Option<Timestamp>,
+    pub(super) restored_at: Option<Timestamp>,
 }
 
 /// The settings, paths and in-memory state shared by the executor's D-Bus methods.
 #[derive(Debug)]
-pub struct Context {
+pub struct ExecutorContext {
     /// The paths of the package system and of the stored plans.
     pub layout: Layout,
     /// The path of the workload record, which lists what ran before the update.
-    pub record: PathBuf,
+    pub record_file: PathBuf,
     /// The client for systemd and logind.
     pub systemd: Systemd,
     /// `workloads.ignore`: glob patterns of units and containers that are neither restored nor
@@ -41,7 +44,7 @@ pub struct Context {
     pub ignore: Vec<String>,
     /// `workloads.resurrected`: how to treat stopped containers that their engine starts again at
     /// boot.
-    pub resurrected: Resurrected,
+    pub resurrected: ResurrectedPolicy,
     /// `workloads.users`: glob patterns of users whose rootless workloads are restored and
     /// verified.
     pub users: Vec<String>,
@@ -50,74 +53,74 @@ pub struct Context {
     pub start_anyway: Vec<String>,
     /// The machine's cluster managers, as passed to a per-user helper process. `None` in the root
     /// process, which queries systemd instead.
-    pub managers: Option<Managers>,
+    pub managers: Option<ClusterManagers>,
     /// The root directory under which configuration files are looked up.
-    pub config: PathBuf,
+    pub config_root: PathBuf,
     /// The path of the executor binary, set only by tests that run the executor in their own
     /// process.
     pub(crate) program: Option<PathBuf>,
     /// The `[services]` settings, which control restarts of services that use replaced files.
-    pub services: Services,
+    pub services: ServiceRestartSettings,
     /// The state file that tracks which hooks have run in this cycle.
-    pub hooks: PathBuf,
+    pub hooks_file: PathBuf,
     /// The state file that lists the services restarted for this update.
-    pub restarted: PathBuf,
+    pub restarted_file: PathBuf,
     /// The state file that describes the last requested soft-reboot.
-    pub soft_reboot: PathBuf,
+    pub soft_reboot_file: PathBuf,
     /// The state file that describes the last requested kexec reboot.
-    pub kexec: PathBuf,
+    pub kexec_file: PathBuf,
     /// The state file that names the container image tag that a running pull may change.
-    pub images: PathBuf,
+    pub retag_file: PathBuf,
     /// The state file that tracks containers being recreated from newer images.
-    pub recreated: PathBuf,
-    pub channel: channel::Places,
+    pub recreate_journal_file: PathBuf,
+    pub channel: channel::ChannelDirs,
     /// The automatic restart counts of workloads at the previous `Verify` call. Not persisted.
-    pub(super) seen: Mutex<Option<Restarts>>,
+    pub(super) last_restart_counts: Mutex<Option<RestartCounts>>,
     /// The progress of restoring workloads. Not persisted.
-    pub(super) bringing: Mutex<Bringing>,
+    pub(super) restore_progress: Mutex<RestoreProgress>,
     /// Held while health checks run. Contains the failures of optional checks that were already
     /// logged.
-    pub(super) checking: tokio::sync::Mutex<Vec<String>>,
+    pub(super) health_check_lock: tokio::sync::Mutex<Vec<String>>,
     /// Held while per-user helper processes run, so that each user has only one at a time.
-    pub(super) asking: tokio::sync::Mutex<()>,
+    pub(super) user_helper_lock: tokio::sync::Mutex<()>,
     /// Held while container image tags are being changed.
-    pub(super) moving: WorkLock,
+    pub(super) retag_lock: WorkLock,
 }
 
-impl Context {
+impl ExecutorContext {
     /// Creates a context with default settings whose state files are in the directory `state`.
     #[must_use]
     pub fn new(state: &Path, systemd: Systemd, ignore: Vec<String>, config: &Path) -> Self {
         Self {
             layout: Layout::system(state),
-            record: state.join("record.json"),
+            record_file: state.join("record.json"),
             systemd,
             ignore,
             resurrected: Settings::default().workloads.resurrected,
             users: Vec::new(),
             start_anyway: Vec::new(),
             managers: None,
-            config: config.to_owned(),
+            config_root: config.to_owned(),
             program: None,
             services: Settings::default().services,
-            hooks: state.join("hooks.json"),
-            restarted: state.join("restarted.json"),
-            soft_reboot: state.join("soft-reboot.json"),
-            kexec: state.join("kexec.json"),
-            images: state.join("images.json"),
-            recreated: state.join("recreated.json"),
-            channel: channel::Places::system(state),
-            seen: Mutex::default(),
-            bringing: Mutex::default(),
-            checking: tokio::sync::Mutex::default(),
-            asking: tokio::sync::Mutex::default(),
-            moving: WorkLock::default(),
+            hooks_file: state.join("hooks.json"),
+            restarted_file: state.join("restarted.json"),
+            soft_reboot_file: state.join("soft-reboot.json"),
+            kexec_file: state.join("kexec.json"),
+            retag_file: state.join("images.json"),
+            recreate_journal_file: state.join("recreated.json"),
+            channel: channel::ChannelDirs::system(state),
+            last_restart_counts: Mutex::default(),
+            restore_progress: Mutex::default(),
+            health_check_lock: tokio::sync::Mutex::default(),
+            user_helper_lock: tokio::sync::Mutex::default(),
+            retag_lock: WorkLock::default(),
         }
     }
 
     /// Replaces the default `[services]` settings.
     #[must_use]
-    pub fn with_services(self, services: Services) -> Self {
+    pub fn with_services(self, services: ServiceRestartSettings) -> Self {
         Self { services, ..self }
     }
 
@@ -130,41 +133,43 @@ impl Context {
 
     /// Replaces the default `[workloads]` settings.
     #[must_use]
-    pub fn with_workloads(self, workloads: Workloads) -> Self {
-        let Workloads { ignore, resurrected, users, start_anyway } = workloads;
+    pub fn with_workloads(self, workloads: WorkloadSettings) -> Self {
+        let WorkloadSettings { ignore, resurrected, users, start_anyway } = workloads;
         Self { ignore, resurrected, users, start_anyway, ..self }
     }
 
     /// Adjusts a workload record for restoring: workloads that a cluster manager owns are not
     /// started, and orphaned workloads may stay down without failing the update.
-    pub(super) async fn spared(&self, record: Record) -> Record {
-        record.spared(&self.managers().await, &self.start_anyway).lenient_to_orphans()
+    pub(super) async fn apply_restore_exemptions(&self, record: WorkloadRecord) -> WorkloadRecord {
+        record
+            .with_foreign_workloads_skipped(&self.cluster_managers().await, &self.start_anyway)
+            .with_orphans_as_best_effort()
     }
 
-    pub(super) async fn managers(&self) -> Managers {
+    pub(super) async fn cluster_managers(&self) -> ClusterManagers {
         match &self.managers {
-            Some(told) => told.clone(),
-            None => self.systemd.managers().await,
+            Some(managers) => managers.clone(),
+            None => self.systemd.cluster_managers().await,
         }
     }
 
-    pub(super) fn bringing(&self) -> MutexGuard<'_, Bringing> {
-        self.bringing.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock_restore_progress(&self) -> MutexGuard<'_, RestoreProgress> {
+        self.restore_progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the errors from systemd and the container engines for workloads that failed to
     /// start.
-    pub(super) fn said(&self) -> BTreeMap<String, String> {
-        self.bringing().tries.said()
+    pub(super) fn start_errors(&self) -> BTreeMap<String, String> {
+        self.lock_restore_progress().tries.last_errors()
     }
 
     /// Returns when this process finished restoring workloads, if it has.
-    pub(super) fn restored(&self) -> Option<Timestamp> {
-        self.bringing().restored
+    pub(super) fn restored_at(&self) -> Option<Timestamp> {
+        self.lock_restore_progress().restored_at
     }
 
     /// Stores the workloads' automatic restart counts and returns the previous counts, if any.
-    pub(super) fn remember(&self, now: Restarts) -> Option<Restarts> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).replace(now)
+    pub(super) fn replace_restart_counts(&self, now: RestartCounts) -> Option<RestartCounts> {
+        self.last_restart_counts.lock().unwrap_or_else(PoisonError::into_inner).replace(now)
     }
 }

@@ -3,9 +3,9 @@
 use lockkeeper_boot::kexec::KexecError;
 use lockkeeper_containers::ContainerError;
 use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
-use lockkeeper_images::{image_plan::ImageError, slots::SlotError};
+use lockkeeper_images::{image_plan::ImagePlanError, slots::ImageSlotError};
 use lockkeeper_packages::PackageError;
-use lockkeeper_stale::LookError;
+use lockkeeper_stale::StaleCheckError;
 use lockkeeper_systemd::{SystemdError, this_boot::BootError};
 
 /// A failure to record, restore or verify workloads, or to reboot.
@@ -21,7 +21,7 @@ pub enum WorkloadError {
     Kexec(#[from] KexecError),
     /// The scan for processes that use replaced files failed.
     #[error(transparent)]
-    Stale(#[from] LookError),
+    Stale(#[from] StaleCheckError),
     #[error(transparent)]
     Plan(#[from] PackageError),
     #[error(transparent)]
@@ -30,12 +30,12 @@ pub enum WorkloadError {
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error("cannot serialize the JSON input for hooks")]
-    Document(#[source] serde_json::Error),
+    HookInput(#[source] serde_json::Error),
     #[error("cannot list the running processes")]
     Processes(#[source] std::io::Error),
     /// One of the executor's state files could not be read or written.
     #[error(transparent)]
-    Record(#[from] StateFileError),
+    StateFile(#[from] StateFileError),
     /// The registry delivered a different container image than the one requested.
     #[error("image {name} is missing although it was just pulled")]
     NoImage {
@@ -50,10 +50,10 @@ pub enum WorkloadError {
     Upgrade(lockkeeper_core::packages::choice::upgrade::ConfirmError),
     /// The state of the image slots could not be read.
     #[error(transparent)]
-    Slots(SlotError),
+    Slots(ImageSlotError),
     /// An image slot could not be written.
     #[error(transparent)]
-    Image(ImageError),
+    Image(ImagePlanError),
     /// Some configured health checks cannot be run, so the update must not start.
     #[error("{}", .0.join("; "))]
     Checks(Vec<String>),

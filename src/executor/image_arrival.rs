@@ -4,9 +4,9 @@
 
 use std::{os::fd::OwnedFd, time::Duration};
 
-use lockkeeper_api::executor::Lacks;
-use lockkeeper_channel::{ChannelError, client::Client, folder::Folder};
-use lockkeeper_config::settings::Channel;
+use lockkeeper_api::executor::MissingImageData;
+use lockkeeper_channel::{ChannelError, client::ChannelClient, directory::DirectoryTransport};
+use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::{
     cycle::progress::Progress,
     error::chain,
@@ -18,24 +18,24 @@ use lockkeeper_host::{
     state_file::{self, StateFileError},
 };
 use lockkeeper_images::slots::{
-    SlotError, Slots,
-    arrive::{self, Answer},
+    ImageSlotError, ImageSlots,
+    receive::{self, MissingChunksFile},
 };
 use lockkeeper_packages::{PackageError, plans};
-use lockkeeper_systemd::own_unit::{OwnUnit, OwnUnitError};
+use lockkeeper_systemd::own_unit::{ExecutorUnit, ExecutorUnitError};
 use rustix::fs::{FileType, Stat, fstat};
 use zbus::Connection;
 
-use crate::context::Context;
+use crate::context::ExecutorContext;
 
 /// The unit that writes system images. Its fixed name prevents two writers from running at once.
-const UNIT: &str = "lockkeeper-image.service";
+const IMAGE_WRITER_UNIT: &str = "lockkeeper-image.service";
 /// Long enough to download a complete system image over a slow network.
-const LIMIT: Duration = Duration::from_secs(6 * 3600);
+const IMAGE_WRITE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// A failure to receive a system image into an image slot.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ArrivalError {
+pub(crate) enum ImageReceiveError {
     #[error(transparent)]
     Plan(#[from] PackageError),
     /// No channel is configured from which the image's chunks could be downloaded.
@@ -45,47 +45,48 @@ pub(crate) enum ArrivalError {
     Channel(#[from] ChannelError),
     /// The file descriptor passed for the image's chunks is not a pipe.
     #[error("image chunks must be passed through a pipe")]
-    NoPipe,
+    NotAPipe,
     #[error(transparent)]
-    Slots(#[from] SlotError),
+    Slots(#[from] ImageSlotError),
     #[error(transparent)]
-    Document(#[from] StateFileError),
+    StateFile(#[from] StateFileError),
     #[error(transparent)]
-    Unit(#[from] OwnUnitError),
+    Unit(#[from] ExecutorUnitError),
     /// The unit that writes the image exited with an error.
     #[error("the image writer {0}")]
-    Undone(lockkeeper_systemd::scripts::Complaint),
+    WriterFailed(lockkeeper_systemd::scripts::ScriptFailure),
     /// The unit that writes the image left no list of missing chunks for this plan.
     #[error("the image writer did not report which chunks are missing")]
-    NoAnswer,
+    NoChunkList,
 }
 
 /// Returns the chunks of a plan's system image that must still be downloaded.
 ///
 /// # Errors
 /// Fails if the channel metadata does not verify, or if no image slot is available.
-pub async fn lacks(
-    context: &Context,
-    channel: Option<&Channel>,
+pub async fn missing_chunks(
+    context: &ExecutorContext,
+    channel: Option<&ChannelSettings>,
     bus: &Connection,
     id: &PlanId,
-) -> Result<Lacks, ArrivalError> {
+) -> Result<MissingImageData, ImageReceiveError> {
     let layout = &context.layout;
-    let Some(image) = plans::load(layout, id)?.image else { return Ok(Lacks::Nothing) };
-    if Slots::to_look_at(layout).has(&image)? {
-        return Ok(Lacks::Nothing);
+    let Some(image) = plans::load(layout, id)?.image else { return Ok(MissingImageData::Nothing) };
+    if ImageSlots::for_inspection(layout).has_usable_image(&image)? {
+        return Ok(MissingImageData::Nothing);
     }
-    let channel = channel.ok_or(ArrivalError::NoChannel)?;
-    let client = Client::new(&channel.root, &context.channel.memory.join("seen"));
-    let seen = client.open(Folder::new(&context.channel.spool)).await?;
-    seen.index(&image).await?;
-    seen.save_index(&image, &arrive::index_file(layout)).await?;
-    state_file::remove(&arrive::answer_file(layout))?;
-    in_unit(bus, "lacks", id, None).await?;
-    let answer: Option<Answer> = state_file::read(&arrive::answer_file(layout), arrive::SCHEMA)?;
+    let channel = channel.ok_or(ImageReceiveError::NoChannel)?;
+    let client = ChannelClient::new(&channel.root, &context.channel.state_dir.join("seen"));
+    let verified = client.open(DirectoryTransport::new(&context.channel.spool)).await?;
+    verified.index(&image).await?;
+    verified.save_index(&image, &receive::chunk_index_path(layout)).await?;
+    state_file::remove(&receive::missing_chunks_path(layout))?;
+    run_image_writer(bus, "lacks", id, None).await?;
+    let answer: Option<MissingChunksFile> =
+        state_file::read(&receive::missing_chunks_path(layout), receive::SCHEMA)?;
     match answer {
-        Some(Answer { plan, lacks, .. }) if plan == *id => Ok(lacks),
-        _ => Err(ArrivalError::NoAnswer),
+        Some(MissingChunksFile { plan, lacks, .. }) if plan == *id => Ok(lacks),
+        _ => Err(ImageReceiveError::NoChunkList),
     }
 }
 
@@ -94,53 +95,57 @@ pub async fn lacks(
 /// # Errors
 /// Fails if the descriptor is not a pipe, the chunks do not match the image, or the image does not
 /// suit this machine.
-pub async fn take(bus: &Connection, id: &PlanId, pieces: OwnedFd) -> Result<(), ArrivalError> {
-    if !is_pipe(&pieces) {
-        return Err(ArrivalError::NoPipe);
+pub async fn receive_chunks(
+    bus: &Connection,
+    id: &PlanId,
+    chunks: OwnedFd,
+) -> Result<(), ImageReceiveError> {
+    if !is_pipe(&chunks) {
+        return Err(ImageReceiveError::NotAPipe);
     }
-    in_unit(bus, "take", id, Some(pieces)).await
+    run_image_writer(bus, "take", id, Some(chunks)).await
 }
 
 /// Only pipes are accepted, because other file types can have side effects: a terminal can become
 /// the reader's controlling terminal.
-fn is_pipe(pieces: &OwnedFd) -> bool {
+fn is_pipe(chunks: &OwnedFd) -> bool {
     let is_fifo = |stat: Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo;
-    fstat(pieces).is_ok_and(is_fifo)
+    fstat(chunks).is_ok_and(is_fifo)
 }
 
 /// Returns the download progress of a plan's system image, or `None` if no download is in progress.
 #[must_use]
 pub fn progress(layout: &Layout, id: &PlanId) -> Option<Progress> {
     let image = plans::load(layout, id).ok()?.image?;
-    let percent = Slots::to_look_at(layout).percent(&image)?;
+    let percent = ImageSlots::for_inspection(layout).download_percent(&image)?;
     let step = format!("fetching image {}", image.version);
     Some(Progress { doing: "staging".to_owned(), percent, step })
 }
 
-async fn in_unit(
+async fn run_image_writer(
     bus: &Connection,
     verb: &str,
     id: &PlanId,
     input: Option<OwnedFd>,
-) -> Result<(), ArrivalError> {
+) -> Result<(), ImageReceiveError> {
     let description = format!("lockkeeper: image of plan {}", id.short());
-    let unit = OwnUnit {
-        unit: UNIT,
+    let unit = ExecutorUnit {
+        unit: IMAGE_WRITER_UNIT,
         description: &description,
         arguments: &["slots", verb, id.as_str()],
-        limit: LIMIT,
+        limit: IMAGE_WRITE_TIMEOUT,
     };
     let ended = unit.run(bus, input).await?;
-    ended.complaint().map_or(Ok(()), |why| Err(ArrivalError::Undone(why)))
+    ended.failure().map_or(Ok(()), |why| Err(ImageReceiveError::WriterFailed(why)))
 }
 
 /// The decision about the system image that a release offers to this machine.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Offered {
+pub(crate) enum ImageDecision {
     /// The machine has no image slots set up, so it uses the release's packages, if any.
-    Unready,
+    SlotsNotSetUp,
     /// The offered image is already running and confirmed.
-    Runs,
+    AlreadyRunning,
     /// The offered image is held back for the given reason.
     Held(String),
     /// The offered image should be installed with this plan.
@@ -150,31 +155,32 @@ pub(crate) enum Offered {
 /// Decides whether to install a release's system image. The image is held back if the image slots
 /// cannot be read.
 #[must_use]
-pub fn offered(layout: &Layout, image: &SystemImage) -> Offered {
-    let slots = Slots::to_look_at(layout);
-    let judge = || {
+pub fn evaluate_image(layout: &Layout, image: &SystemImage) -> ImageDecision {
+    let slots = ImageSlots::for_inspection(layout);
+    let decide = || {
         if !slots.is_ready()? {
-            return Ok(Offered::Unready);
+            return Ok(ImageDecision::SlotsNotSetUp);
         }
-        match slots.held(&image.sha256)? {
-            Some(held) if held.runs && held.standing == SlotState::Good => {
-                return Ok(Offered::Runs);
+        match slots.locate_image(&image.sha256)? {
+            Some(held) if held.is_running && held.state == SlotState::Good => {
+                return Ok(ImageDecision::AlreadyRunning);
             }
-            Some(held) if held.runs => {
-                let why = format!("image {} is on trial and has not been confirmed yet", image.version);
-                return Ok(Offered::Held(why));
+            Some(held) if held.is_running => {
+                let why =
+                    format!("image {} is on trial and has not been confirmed yet", image.version);
+                return Ok(ImageDecision::Held(why));
             }
             _ => {}
         }
-        if slots.was_bad(image)? {
+        if slots.has_failed_trial(image)? {
             let why = format!("image {} already failed on this machine", image.version);
-            return Ok(Offered::Held(why));
+            return Ok(ImageDecision::Held(why));
         }
-        Ok(Offered::Plan(Plan::of_image(image.clone())))
+        Ok(ImageDecision::Plan(Plan::from_image(image.clone())))
     };
-    judge().unwrap_or_else(|error: SlotError| {
+    decide().unwrap_or_else(|error: ImageSlotError| {
         let why = chain(&error);
-        Offered::Held(format!("cannot read the image slots: {why}"))
+        ImageDecision::Held(format!("cannot read the image slots: {why}"))
     })
 }
 
@@ -185,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_come_through_a_pipe_and_nothing_else() {
+    fn only_a_pipe_is_accepted_for_chunks() {
         let (reader, _writer) = io::pipe().unwrap();
         assert!(is_pipe(&reader.into()));
         let (socket, _other) = UnixStream::pair().unwrap();

@@ -2,7 +2,7 @@
 //! through which the unprivileged agent requests everything that needs root. `service` dispatches
 //! each method to the module that implements it.
 
-pub use self::{context::Context, error::WorkloadError, rules::Rules};
+pub use self::{context::ExecutorContext, error::WorkloadError, rules::UpdateSettings};
 
 pub mod channel;
 mod container_images;
@@ -20,6 +20,6 @@ pub mod serve;
 mod service;
 pub mod workloads;
 
-mod answer;
 mod calls;
+mod conversions;
 mod work_lock;

@@ -5,49 +5,49 @@ use std::{ops::Deref, path::Path, sync::Arc, time::Duration};
 use lockkeeper_api::{Gate, error::Error};
 use lockkeeper_core::{error::chain, packages::plan::PlanId};
 use lockkeeper_host::command::{FETCH_UNITS, SAVE_UNITS};
-use lockkeeper_packages::plans::Way;
+use lockkeeper_packages::plans::Direction;
 use tokio::sync::Mutex;
 use tracing::warn;
 use zbus::{Connection, message::Header};
 
 use super::{
-    answer::done,
-    calls::{Call, Calls},
+    calls::{CallCounter, CallGuard},
     channel,
     container_images::recreate,
-    context::Context,
+    context::ExecutorContext,
+    conversions::or_failed,
     cycle::hooks,
-    packages::run::Run,
-    rules::Rules,
+    packages::transaction::TransactionUnit,
+    rules::UpdateSettings,
     work_lock::WorkLock,
-    workloads::{record_file, tie},
+    workloads::{attribution, record_file},
 };
 
 /// Admits only the allowed users to the executor.
 pub(super) struct UserGate {
     pub(super) executor: Arc<Executor>,
     /// The user ids that may call the executor.
-    pub(super) allowed: Vec<u32>,
-    pub(super) calls: Calls,
+    pub(super) allowed_uids: Vec<u32>,
+    pub(super) calls: CallCounter,
 }
 
 impl Gate for UserGate {
-    type Call = Admitted;
+    type Call = AuthorizedCall;
     type Error = Error;
 
-    async fn admit(&self, bus: &Connection, header: &Header<'_>) -> Result<Admitted, Error> {
-        let call = self.calls.admit(&self.allowed, bus, header).await?;
-        Ok(Admitted { executor: Arc::clone(&self.executor), _call: call })
+    async fn admit(&self, bus: &Connection, header: &Header<'_>) -> Result<AuthorizedCall, Error> {
+        let call = self.calls.admit(&self.allowed_uids, bus, header).await?;
+        Ok(AuthorizedCall { executor: Arc::clone(&self.executor), _call: call })
     }
 }
 
 /// Access to the executor for one authorized D-Bus call. Only [`UserGate`] can construct it.
-pub(super) struct Admitted {
+pub(super) struct AuthorizedCall {
     executor: Arc<Executor>,
-    _call: Call,
+    _call: CallGuard,
 }
 
-impl Deref for Admitted {
+impl Deref for AuthorizedCall {
     type Target = Executor;
 
     fn deref(&self) -> &Executor {
@@ -58,46 +58,46 @@ impl Deref for Admitted {
 /// The state and locks that all D-Bus calls to the executor share.
 pub(super) struct Executor {
     pub(super) bus: Connection,
-    pub(super) context: Context,
+    pub(super) context: ExecutorContext,
     /// Held by methods that download or change packages.
-    pub(super) packages: WorkLock,
+    pub(super) packages_lock: WorkLock,
     /// Held by methods that record or start workloads. Separate from the packages lock, so that a
     /// long download cannot delay a cycle.
-    pub(super) workloads: Mutex<()>,
+    pub(super) workloads_lock: Mutex<()>,
     /// Held while the kept rollback is simulated or run, because both rewrite its package index.
-    pub(super) rollback: Mutex<()>,
+    pub(super) rollback_lock: Mutex<()>,
     /// Held while hooks run, so that they never overlap. Contains the last `post-boot` hook
     /// failure.
-    pub(super) hooks: Mutex<hooks::Tried>,
-    pub(super) ties: Mutex<tie::Known>,
+    pub(super) hooks_lock: Mutex<hooks::LastPostBootFailure>,
+    pub(super) attribution_cache: Mutex<attribution::AttributionCache>,
 }
 
 impl Executor {
-    pub(super) fn new(bus: Connection, context: Context) -> Self {
+    pub(super) fn new(bus: Connection, context: ExecutorContext) -> Self {
         Self {
             bus,
             context,
-            packages: WorkLock::default(),
-            workloads: Mutex::new(()),
-            rollback: Mutex::new(()),
-            hooks: Mutex::new(None),
-            ties: Mutex::default(),
+            packages_lock: WorkLock::default(),
+            workloads_lock: Mutex::new(()),
+            rollback_lock: Mutex::new(()),
+            hooks_lock: Mutex::new(None),
+            attribution_cache: Mutex::default(),
         }
     }
 
     /// Reads the update settings. They are not cached, because the agent may have reloaded the
     /// configuration since this process started.
-    pub(super) fn rules(&self) -> Result<Rules, Error> {
+    pub(super) fn load_settings(&self) -> Result<UpdateSettings, Error> {
         let unreadable = || {
             let text = "the configuration cannot be read (rebootctl config check says why)";
             Error::Failed(text.to_owned())
         };
-        Rules::read(&self.context.config).ok_or_else(unreadable)
+        UpdateSettings::read(&self.context.config_root).ok_or_else(unreadable)
     }
 
     /// Returns the `packages.keep_rollback` setting.
     pub(super) fn keep_rollback(&self) -> Duration {
-        Rules::packages_or_default(&self.context.config).keep_rollback
+        UpdateSettings::packages_or_default(&self.context.config_root).keep_rollback
     }
 
     /// Stops the units that download and save packages, which would otherwise outlive a cancelled
@@ -112,15 +112,20 @@ impl Executor {
 
     /// Cleans up after a successful cycle: confirms the release and recreated containers, and
     /// deletes the workload record.
-    pub(super) fn tidy(&self, plan: Option<&PlanId>) -> Result<(), Error> {
+    pub(super) fn clean_up_cycle(&self, plan: Option<&PlanId>) -> Result<(), Error> {
         if let Some(plan) = plan {
-            done(channel::confirmed(&self.context.channel, &self.context.layout, plan))?;
+            or_failed(channel::confirm_release(&self.context.channel, &self.context.layout, plan))?;
         }
-        done(recreate::settle(&self.context))?;
-        done(record_file::forget(&self.context))
+        or_failed(recreate::confirm_recreated(&self.context))?;
+        or_failed(record_file::delete_record(&self.context))
     }
 
-    pub(super) fn run<'a>(&'a self, program: &'a Path, id: &'a PlanId, way: Way) -> Run<'a> {
-        Run { layout: &self.context.layout, bus: &self.bus, program, id, way }
+    pub(super) fn transaction<'a>(
+        &'a self,
+        program: &'a Path,
+        id: &'a PlanId,
+        direction: Direction,
+    ) -> TransactionUnit<'a> {
+        TransactionUnit { layout: &self.context.layout, bus: &self.bus, program, id, direction }
     }
 }

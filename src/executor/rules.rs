@@ -5,34 +5,34 @@ use std::path::Path;
 use lockkeeper_config::{
     self as config,
     rate::Rate,
-    settings::{Channel, Containers, Download, Packages, Settings},
+    settings::{ChannelSettings, ContainerSettings, DownloadSettings, PackageSettings, Settings},
 };
 use lockkeeper_host::layout::Layout;
 
 /// The settings that determine which packages and images are selected and how they are downloaded.
 #[derive(Debug)]
-pub struct Rules {
-    pub packages: Packages,
+pub struct UpdateSettings {
+    pub packages: PackageSettings,
     /// `canary.follow`: the canary group whose verified versions this node installs.
-    pub follow: Option<String>,
+    pub canary_group: Option<String>,
     /// A fingerprint of all settings that affect package selection.
-    pub choice: String,
-    pub containers: Containers,
-    pub channel: Option<Channel>,
-    pub download: Download,
+    pub selection_fingerprint: String,
+    pub containers: ContainerSettings,
+    pub channel: Option<ChannelSettings>,
+    pub download: DownloadSettings,
 }
 
-impl Rules {
+impl UpdateSettings {
     /// Returns a copy of `layout` with the configured download rate limit.
     #[must_use]
-    pub fn limited(&self, layout: &Layout) -> Layout {
-        layout.clone().limited(self.download.limit.map(Rate::bytes))
+    pub fn with_download_limit(&self, layout: &Layout) -> Layout {
+        layout.clone().with_download_limit(self.download.limit.map(Rate::bytes_per_second))
     }
 
     /// Returns the `[packages]` settings under `root`, or the defaults if the configuration is
     /// invalid. A configuration error must not stop an update in progress or lose its rollback.
     #[must_use]
-    pub fn packages_or_default(root: &Path) -> Packages {
+    pub fn packages_or_default(root: &Path) -> PackageSettings {
         Self::read(root).map_or_else(|| Settings::default().packages, |rules| rules.packages)
     }
 
@@ -40,9 +40,9 @@ impl Rules {
     #[must_use]
     pub fn read(root: &Path) -> Option<Self> {
         match config::load(root) {
-            Ok(config::Loaded { settings, .. }) => Some(Self {
-                choice: settings.choice(),
-                follow: settings.canary.follow,
+            Ok(config::LoadedConfig { settings, .. }) => Some(Self {
+                selection_fingerprint: settings.selection_rules_id(),
+                canary_group: settings.canary.follow,
                 packages: settings.packages,
                 containers: settings.containers,
                 channel: settings.channel,

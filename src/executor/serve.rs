@@ -11,16 +11,16 @@ use tracing::{debug, info, warn};
 use zbus::Connection;
 
 use super::{
-    calls::{Calls, outdated},
-    context::Context,
+    calls::{CallCounter, wait_for_config_change},
+    context::ExecutorContext,
     object::{Executor, UserGate},
     reboot::kexec,
 };
 
 /// The executor exits after this long without a D-Bus call.
-pub const IDLE: Duration = Duration::from_secs(30);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the executor waits for calls in progress before it exits.
-const STOPPING: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A failure to run the executor's D-Bus service.
 #[derive(Debug, thiserror::Error)]
@@ -36,33 +36,33 @@ pub enum ServiceError {
 /// is requested, so that the call that activated the service finds it.
 pub async fn serve(
     bus: &Connection,
-    context: Context,
+    context: ExecutorContext,
     allowed: Vec<u32>,
     idle: Duration,
     stop: impl Future<Output = ()>,
 ) -> Result<(), ServiceError> {
-    kexec::forget(&context).await;
+    kexec::unload_abandoned_kernel(&context).await;
     if let Err(error) = plans::protect_saved_packages(&context.layout) {
         warn!("other users may be able to read saved packages: {}", chain(&error));
     }
-    if let Some(folder) = context.record.parent() {
-        state_file::reserve(folder);
+    if let Some(dir) = context.record_file.parent() {
+        state_file::reserve_space(dir);
     }
-    let (calls, config) = (Calls::default(), context.config.clone());
+    let (calls, config) = (CallCounter::default(), context.config_root.clone());
     let executor = Arc::new(Executor::new(bus.clone(), context));
-    let gate = UserGate { executor, allowed, calls: calls.clone() };
+    let gate = UserGate { executor, allowed_uids: allowed, calls: calls.clone() };
     bus.object_server().at(EXECUTOR_PATH, ExecutorObject(gate)).await?;
     bus.request_name(EXECUTOR_NAME).await?;
     tokio::select! {
-        () = calls.unused(idle) => debug!("idle, exiting"),
-        () = outdated(&calls, &config) => info!("the configuration has changed, exiting"),
+        () = calls.wait_until_idle(idle) => debug!("idle, exiting"),
+        () = wait_for_config_change(&calls, &config) => info!("the configuration has changed, exiting"),
         () = stop => info!("received a stop request, exiting"),
         () = bus.closed() => return Err(ServiceError::Closed),
     }
     // Once the name is released, the bus starts a new process for further calls. Finish the calls
     // that were already delivered.
     bus.release_name(EXECUTOR_NAME).await?;
-    if timeout(STOPPING, calls.unused(Duration::from_millis(100))).await.is_err() {
+    if timeout(SHUTDOWN_TIMEOUT, calls.wait_until_idle(Duration::from_millis(100))).await.is_err() {
         warn!("exiting with {} call(s) still in progress", calls.count());
     }
     Ok(())
@@ -70,6 +70,6 @@ pub async fn serve(
 
 /// Returns the user ids that may call the executor: root, and the user `lockkeeper` if it exists.
 #[must_use]
-pub fn callers() -> Vec<u32> {
+pub fn allowed_uids() -> Vec<u32> {
     std::iter::once(0).chain(node::user_id("lockkeeper")).collect()
 }

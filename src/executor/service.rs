@@ -7,43 +7,48 @@ use lockkeeper_api::{
     Json, JsonOrEmpty,
     error::Error,
     executor::{
-        ApplyReport, Changelog, CheckReport, Cycle, ExecutorMethods, HooksReport, Lacks,
-        PlanDetails, RebootReport, UndoAnswer,
+        ApplyReport, Changelog, CheckReport, ExecutorMethods, HookCycleInfo, HooksReport,
+        MissingImageData, PlanDetails, RebootReport, RollbackReply,
     },
     rollback::RollbackPreview,
 };
 use lockkeeper_core::{
-    channel::{followed::Memory, paced::Paced},
+    channel::{pacing::PacerResponse, release_state::NodeReleaseState},
     container_images::{pull, recreate::CycleState},
-    cycle::{hook::Point, progress::Progress},
+    cycle::{hook::HookPoint, progress::Progress},
     packages::{
-        canary::Ripe,
-        denied::{Denials, Lift},
-        stalled::Script,
-        unfinished::Unfinished,
+        canary::SoakedVersions,
+        denied::{Denials, DenialsToLift},
+        stalled::ScriptSample,
+        unfinished::UnfinishedPackages,
     },
-    reboot::stale::Report,
+    reboot::stale::StaleReport,
     workloads::{
-        health::{Awaited, Evidence, HealthReport},
-        outlook::Outlook,
+        health::{Evidence, HealthReport, StartingWorkload},
+        outlook::RebootOutlook,
     },
 };
-use lockkeeper_host::{clock, command::own_program, node};
+use lockkeeper_host::{clock, command::own_executable, node};
 use lockkeeper_images::{
     image_plan::{self, ImagePlan},
     storage::is_on_trial,
 };
-use lockkeeper_packages::{Expected, plans::Way, progress, running_script, snapshot};
+use lockkeeper_packages::{
+    ExpectedPlanState, plans::Direction, progress, running_script, snapshot,
+};
 use tokio::time::timeout;
 
 use super::{
-    answer::{argument, done, json, maybe_plan_id, packages, plan_id, valid_boot_id},
     channel,
-    container_images::{moving, pull::pull, recreate},
-    context::Context,
+    container_images::{pull::pull_images, recreate, retag},
+    context::ExecutorContext,
+    conversions::{
+        check_json_argument, json_reply, or_failed, or_package_error, parse_optional_plan_id,
+        parse_plan_id, validate_boot_id,
+    },
     cycle::{announce, confirm, hooks},
     lock::gone,
-    object::Admitted,
+    object::AuthorizedCall,
     packages::{
         apply, at_boot, check, denied, describe, old_kernels, repair, rollback, stage, undo,
         unfinished,
@@ -54,250 +59,302 @@ use super::{
 use crate::image_arrival as arrival;
 
 /// The longest grace period that the `Restore` method accepts.
-const LONGEST_GRACE: Duration = Duration::from_secs(3600);
+const MAX_RESTORE_GRACE: Duration = Duration::from_secs(3600);
 /// How long the `Allow` method waits for a running package download.
-const BUSY: Duration = Duration::from_secs(20);
+const ALLOW_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
-impl ExecutorMethods for Admitted {
+impl ExecutorMethods for AuthorizedCall {
     async fn check(
         &self,
-        verified: JsonOrEmpty<Ripe>,
-        paced: JsonOrEmpty<Paced>,
+        verified: JsonOrEmpty<SoakedVersions>,
+        paced: JsonOrEmpty<PacerResponse>,
     ) -> Result<Json<CheckReport>, Error> {
-        let (verified, paced) = (argument(verified.parse())?, argument(paced.parse())?);
+        let (verified, paced) =
+            (check_json_argument(verified.parse())?, check_json_argument(paced.parse())?);
         let check = async {
-            let Context { layout, channel: places, .. } = &self.context;
-            let rules = self.rules()?;
-            let mut following = match &rules.channel {
-                Some(channel) => Some(done(
-                    channel::follow(layout, places, channel, done(node::id())?, paced).await,
+            let ExecutorContext { layout, channel: places, .. } = &self.context;
+            let rules = self.load_settings()?;
+            let mut offer = match &rules.channel {
+                Some(channel) => Some(or_failed(
+                    channel::evaluate_channel(
+                        layout,
+                        places,
+                        channel,
+                        or_failed(node::id())?,
+                        paced,
+                    )
+                    .await,
                 )?),
                 None => None,
             };
-            if let Some(following) = &following {
-                done(following.note(places))?;
+            if let Some(following) = &offer {
+                or_failed(following.save_allowed_release(places))?;
             }
-            old_kernels::meet(layout, &self.bus).await;
-            let layout = rules.limited(layout);
-            let report = check::check(&layout, &rules, verified, following.as_mut()).await;
-            let mut report = packages(report)?;
-            if let Some(following) = following {
-                report.release = Some(done(following.settled(places, report.plan.as_ref()))?);
+            old_kernels::initialize_or_resume(layout, &self.bus).await;
+            let layout = rules.with_download_limit(layout);
+            let report = check::check(&layout, &rules, verified, offer.as_mut()).await;
+            let mut report = or_package_error(report)?;
+            if let Some(following) = offer {
+                report.release =
+                    Some(or_failed(following.into_report(places, report.plan.as_ref()))?);
             }
-            let stale = stale::report(&self.context).await;
-            let way = soft::outlook(&self.context, &report.reboot, &stale).await;
-            report.reboot = done(soft::evidence(&self.context, report.reboot, &stale).await)?;
-            report.stale = stale.ok().map(|stale| Report { way, ..stale });
-            json(&report)
+            let stale = stale::stale_report(&self.context).await;
+            let way = soft::predict_reboot_method(&self.context, &report.reboot, &stale).await;
+            report.reboot =
+                or_failed(soft::combined_evidence(&self.context, report.reboot, &stale).await)?;
+            report.stale = stale.ok().map(|stale| StaleReport { reboot_kind: way, ..stale });
+            json_reply(&report)
         };
-        self.packages.run_in_background(Box::pin(check), self.stop_fetching()).await
+        self.packages_lock.run_in_background(Box::pin(check), self.stop_fetching()).await
     }
 
     /// Takes no lock, because reading the release history changes nothing.
-    async fn releases(&self) -> Result<Json<Memory>, Error> {
-        json(&done(self.context.channel.recall())?)
+    async fn releases(&self) -> Result<Json<NodeReleaseState>, Error> {
+        json_reply(&or_failed(self.context.channel.load_history())?)
     }
 
     /// Takes no lock, because listing denied updates changes nothing.
     async fn denied(&self) -> Result<Json<Denials>, Error> {
-        json(&done(denied::denied(&self.context))?)
+        json_reply(&or_failed(denied::list_denials(&self.context))?)
     }
 
-    async fn allow(&self, lift: Json<Lift>) -> Result<(), Error> {
-        let lift = argument(lift.parse())?;
-        let turn = timeout(BUSY, self.packages.lock()).await;
+    async fn allow(&self, lift: Json<DenialsToLift>) -> Result<(), Error> {
+        let lift = check_json_argument(lift.parse())?;
+        let guard = timeout(ALLOW_LOCK_TIMEOUT, self.packages_lock.lock()).await;
         let busy = || Error::Failed("packages are being downloaded: try again later".to_owned());
-        let _turn = turn.map_err(|_| busy())?;
-        done(denied::allow(&self.context, &self.bus, &lift).await)
+        let _guard = guard.map_err(|_| busy())?;
+        or_failed(denied::clear_denials(&self.context, &self.bus, &lift).await)
     }
 
     async fn excuse(&self, names: Vec<&str>) -> Result<(), Error> {
-        let _turn = self.workloads.lock().await;
-        done(record_file::excuse(&self.context, &names))
+        let _guard = self.workloads_lock.lock().await;
+        or_failed(record_file::excuse(&self.context, &names))
     }
 
     async fn describe(&self, plan: &str) -> Result<Json<PlanDetails>, Error> {
-        let plan = plan_id(plan)?;
-        let mut details = packages(describe::describe(&self.context.layout, &plan).await)?;
-        if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
-            details.slot = done(image.slot())?;
+        let plan = parse_plan_id(plan)?;
+        let mut details = or_package_error(describe::describe(&self.context.layout, &plan).await)?;
+        if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+            details.slot = or_failed(image.slot())?;
         }
-        details.old_kernels = old_kernels::after(&self.context, &plan).await;
-        json(&details)
+        details.old_kernels = old_kernels::removals_after_plan(&self.context, &plan).await;
+        json_reply(&details)
     }
 
     async fn changelogs(&self, plan: &str, package: &str) -> Result<Json<Vec<Changelog>>, Error> {
-        let plan = plan_id(plan)?;
-        json(&packages(describe::changelogs(&self.context.layout, &plan, package).await)?)
+        let plan = parse_plan_id(plan)?;
+        json_reply(&or_package_error(
+            describe::changelogs(&self.context.layout, &plan, package).await,
+        )?)
     }
 
     async fn stage(&self, plan: &str) -> Result<(), Error> {
-        let plan = plan_id(plan)?;
+        let plan = parse_plan_id(plan)?;
         let stage = async {
-            if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
-                return done(image.stage());
+            if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+                return or_failed(image.stage());
             }
-            let rules = self.rules()?;
-            let layout = rules.limited(&self.context.layout);
-            packages(stage::stage(&layout, &plan, rules.packages.way_back()).await)?;
-            packages(stage::arrange(&layout, &plan, rules.packages.snapshot).await)
+            let rules = self.load_settings()?;
+            let layout = rules.with_download_limit(&self.context.layout);
+            or_package_error(
+                stage::stage(&layout, &plan, rules.packages.no_rollback_policy()).await,
+            )?;
+            or_package_error(stage::prepare_snapshot(&layout, &plan, rules.packages.snapshot).await)
         };
         let clean_up = async {
             self.stop_fetching().await;
-            let _ = packages(stage::discard_partial(&self.context.layout, &plan));
+            let _ = or_package_error(stage::discard_partial_stage(&self.context.layout, &plan));
         };
-        self.packages.run_in_background(Box::pin(stage), clean_up).await
+        self.packages_lock.run_in_background(Box::pin(stage), clean_up).await
     }
 
-    /// `Lacks` and `TakeImage` are never cancelled: their unit writes to an image slot, and
+    /// `MissingImageData` and `TakeImage` are never cancelled: their unit writes to an image slot, and
     /// finishes without needing the network.
-    async fn lacks(&self, plan: &str) -> Result<Json<Lacks>, Error> {
-        let plan = plan_id(plan)?;
-        let _turn = self.packages.lock().await;
-        let channel = self.rules()?.channel;
-        json(&done(arrival::lacks(&self.context, channel.as_ref(), &self.bus, &plan).await)?)
+    async fn lacks(&self, plan: &str) -> Result<Json<MissingImageData>, Error> {
+        let plan = parse_plan_id(plan)?;
+        let _guard = self.packages_lock.lock().await;
+        let channel = self.load_settings()?.channel;
+        json_reply(&or_failed(
+            arrival::missing_chunks(&self.context, channel.as_ref(), &self.bus, &plan).await,
+        )?)
     }
 
-    async fn take_image(&self, plan: &str, pieces: zbus::OwnedFd) -> Result<(), Error> {
-        let plan = plan_id(plan)?;
-        let _turn = self.packages.lock().await;
-        done(arrival::take(&self.bus, &plan, pieces.into()).await)
+    async fn take_image(&self, plan: &str, chunks: zbus::OwnedFd) -> Result<(), Error> {
+        let plan = parse_plan_id(plan)?;
+        let _guard = self.packages_lock.lock().await;
+        or_failed(arrival::receive_chunks(&self.bus, &plan, chunks.into()).await)
     }
 
-    async fn pull_images(&self) -> Result<Json<pull::Report>, Error> {
-        let work = async { json(&done(pull(&self.context, &self.rules()?).await)?) };
-        let clean_up = async {
-            let _ = done(moving::settle(&self.context).await);
+    async fn pull_images(&self) -> Result<Json<pull::PullReport>, Error> {
+        let work = async {
+            json_reply(&or_failed(pull_images(&self.context, &self.load_settings()?).await)?)
         };
-        self.context.moving.run_in_background(Box::pin(work), clean_up).await
+        let clean_up = async {
+            let _ = or_failed(retag::recover_interrupted_pull(&self.context).await);
+        };
+        self.context.retag_lock.run_in_background(Box::pin(work), clean_up).await
     }
 
     async fn cancel_downloads(&self) -> Result<(), Error> {
-        drop(self.packages.preempt().await);
-        drop(self.context.moving.preempt().await);
+        drop(self.packages_lock.preempt().await);
+        drop(self.context.retag_lock.preempt().await);
         Ok(())
     }
 
     /// Takes no lock, because progress is queried while another method holds it.
     async fn progress(&self, plan: &str) -> Result<Json<Option<Progress>>, Error> {
-        let (layout, plan) = (&self.context.layout, plan_id(plan)?);
-        json(&arrival::progress(layout, &plan).or_else(|| progress::of(layout, &plan)))
+        let (layout, plan) = (&self.context.layout, parse_plan_id(plan)?);
+        json_reply(
+            &arrival::progress(layout, &plan).or_else(|| progress::plan_progress(layout, &plan)),
+        )
     }
 
-    async fn running_script(&self) -> Result<Json<Option<Script>>, Error> {
-        json(&done(running_script::find())?)
+    async fn running_script(&self) -> Result<Json<Option<ScriptSample>>, Error> {
+        json_reply(&or_failed(running_script::sample_running_script())?)
     }
 
     /// Takes no lock, because checking for blockers changes nothing.
     async fn against(&self, plan: &str) -> Result<Json<Option<String>>, Error> {
-        json(&match maybe_plan_id(plan)? {
-            Some(plan) => apply::objection(&self.context, &plan).await?.map(|why| why.to_string()),
-            None => {
-                done(image_plan::against_reboot(&self.context.layout))?.map(|why| why.to_string())
+        json_reply(&match parse_optional_plan_id(plan)? {
+            Some(plan) => {
+                apply::find_plan_blocker(&self.context, &plan).await?.map(|why| why.to_string())
             }
+            None => or_failed(image_plan::reboot_blocker(&self.context.layout))?
+                .map(|why| why.to_string()),
         })
     }
 
     /// Takes no lock, so that the agent can learn which package manager it is waiting for.
-    async fn unfinished(&self) -> Result<Json<Unfinished>, Error> {
-        json(&done(unfinished::look(&self.context).await)?)
+    async fn unfinished(&self) -> Result<Json<UnfinishedPackages>, Error> {
+        json_reply(&or_failed(unfinished::inspect_package_state(&self.context).await)?)
     }
 
     async fn repair(&self) -> Result<(), Error> {
-        let _turn = self.packages.preempt().await;
-        done(repair::repair(&self.bus, &done(own_program())?).await)
+        let _guard = self.packages_lock.preempt().await;
+        or_failed(repair::repair(&self.bus, &or_failed(own_executable())?).await)
     }
 
     async fn apply(&self, plan: &str) -> Result<Json<ApplyReport>, Error> {
-        let plan = plan_id(plan)?;
-        let _turn = self.packages.preempt().await;
-        if let Some(reason) = apply::objection(&self.context, &plan).await? {
-            return json(&ApplyReport::Refused { reason: reason.to_string() });
+        let plan = parse_plan_id(plan)?;
+        let _guard = self.packages_lock.preempt().await;
+        if let Some(reason) = apply::find_plan_blocker(&self.context, &plan).await? {
+            return json_reply(&ApplyReport::Refused { reason: reason.to_string() });
         }
-        if packages(ImagePlan::of(&self.context.layout, &plan))?.is_some() {
-            let reason = "a system image is applied by booting it, and cannot be installed like packages".to_owned();
-            return json(&ApplyReport::Refused { reason });
+        if or_package_error(ImagePlan::load(&self.context.layout, &plan))?.is_some() {
+            let reason =
+                "a system image is applied by booting it, and cannot be installed like packages"
+                    .to_owned();
+            return json_reply(&ApplyReport::Refused { reason });
         }
-        let program = done(own_program())?;
-        json(&done(apply::apply(&self.run(&program, &plan, Way::There)).await)?)
+        let program = or_failed(own_executable())?;
+        json_reply(&or_failed(
+            apply::apply(&self.transaction(&program, &plan, Direction::Apply)).await,
+        )?)
     }
 
     async fn apply_at_boot(&self, plan: &str, boot_id: &str) -> Result<Json<RebootReport>, Error> {
-        let (plan, boot_id) = (plan_id(plan)?, valid_boot_id(boot_id)?);
-        let _turn = self.packages.preempt().await;
-        if let Some(reason) = apply::objection(&self.context, &plan).await? {
-            return json(&RebootReport::NotReady { reason: reason.to_string() });
+        let (plan, boot_id) = (parse_plan_id(plan)?, validate_boot_id(boot_id)?);
+        let _guard = self.packages_lock.preempt().await;
+        if let Some(reason) = apply::find_plan_blocker(&self.context, &plan).await? {
+            return json_reply(&RebootReport::NotReady { reason: reason.to_string() });
         }
-        if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
-            if let Some(refused) = done(request::packages_forbid(&self.context).await)? {
-                return json(&refused);
+        if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+            if let Some(refused) =
+                or_failed(request::refuse_if_packages_unfinished(&self.context).await)?
+            {
+                return json_reply(&refused);
             }
-            return json(&done(image.reboot(&self.bus, &self.context.systemd, boot_id).await)?);
+            return json_reply(&or_failed(
+                image.reboot(&self.bus, &self.context.systemd, boot_id).await,
+            )?);
         }
-        let program = done(own_program())?;
-        let run = self.run(&program, &plan, Way::There);
-        json(&done(at_boot::reboot(&self.context, &run, boot_id).await)?)
+        let program = or_failed(own_executable())?;
+        let run = self.transaction(&program, &plan, Direction::Apply);
+        json_reply(&or_failed(at_boot::reboot_into_update(&self.context, &run, boot_id).await)?)
     }
 
     async fn finish(&self, plan: &str) -> Result<Json<ApplyReport>, Error> {
-        let plan = plan_id(plan)?;
-        let _turn = self.packages.preempt().await;
-        if let Some(image) = packages(ImagePlan::of(&self.context.layout, &plan))? {
-            return json(&done(image.finish(&self.bus).await)?);
+        let plan = parse_plan_id(plan)?;
+        let _guard = self.packages_lock.preempt().await;
+        if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+            return json_reply(&or_failed(image.finish(&self.bus).await)?);
         }
-        if done(is_on_trial(self.context.layout.root()))? {
+        if or_failed(is_on_trial(self.context.layout.root()))? {
             let reason = "an image is on trial, but it does not belong to this plan".to_owned();
-            return json(&ApplyReport::Failed { reason, alone: false });
+            return json_reply(&ApplyReport::Failed { reason, confined_to_packages: false });
         }
-        let program = done(own_program())?;
-        json(&done(at_boot::finish(&self.run(&program, &plan, Way::There)).await)?)
+        let program = or_failed(own_executable())?;
+        json_reply(&or_failed(
+            at_boot::finish_offline_update(&self.transaction(&program, &plan, Direction::Apply))
+                .await,
+        )?)
     }
 
-    async fn undo(&self, plan: &str) -> Result<Json<UndoAnswer>, Error> {
-        let plan = plan_id(plan)?;
-        let _turn = self.packages.preempt().await;
-        let program = done(own_program())?;
-        json(&undo::roll_back_failed(&self.context, &self.run(&program, &plan, Way::Back)).await?)
+    async fn undo(&self, plan: &str) -> Result<Json<RollbackReply>, Error> {
+        let plan = parse_plan_id(plan)?;
+        let _guard = self.packages_lock.preempt().await;
+        let program = or_failed(own_executable())?;
+        json_reply(
+            &undo::roll_back_failed(
+                &self.context,
+                &self.transaction(&program, &plan, Direction::Rollback),
+            )
+            .await?,
+        )
     }
 
     async fn preview_rollback(&self) -> Result<Json<RollbackPreview>, Error> {
-        let _turn = self.rollback.lock().await;
+        let _guard = self.rollback_lock.lock().await;
         let (layout, keep) = (&self.context.layout, self.keep_rollback());
-        json(&packages(rollback::preview(layout, keep, clock::wall()).await)?)
+        json_reply(&or_package_error(rollback::preview(layout, keep, clock::wall()).await)?)
     }
 
-    async fn roll_back(&self, plan: &str) -> Result<Json<UndoAnswer>, Error> {
-        let (plan, program) = (plan_id(plan)?, done(own_program())?);
-        let _turns = (self.packages.preempt().await, self.rollback.lock().await);
-        json(&rollback::roll_back(&self.context, &self.run(&program, &plan, Way::Back)).await?)
+    async fn roll_back(&self, plan: &str) -> Result<Json<RollbackReply>, Error> {
+        let (plan, program) = (parse_plan_id(plan)?, or_failed(own_executable())?);
+        let _guards = (self.packages_lock.preempt().await, self.rollback_lock.lock().await);
+        json_reply(
+            &rollback::roll_back(
+                &self.context,
+                &self.transaction(&program, &plan, Direction::Rollback),
+            )
+            .await?,
+        )
     }
 
     async fn reboot_evidence(&self) -> Result<Json<Evidence>, Error> {
-        let stale = stale::report(&self.context).await;
-        let rest = evidence::reboot_evidence(&self.context.layout).await;
-        json(&done(soft::evidence(&self.context, rest, &stale).await)?)
+        let stale = stale::stale_report(&self.context).await;
+        let packages_evidence = evidence::reboot_evidence(&self.context.layout).await;
+        json_reply(&or_failed(
+            soft::combined_evidence(&self.context, packages_evidence, &stale).await,
+        )?)
     }
 
     async fn announce(&self, secs: u64) -> Result<(), Error> {
-        done(announce::announce(&self.context, Duration::from_secs(secs)).await)
+        or_failed(announce::announce(&self.context, Duration::from_secs(secs)).await)
     }
 
     async fn record(&self) -> Result<(), Error> {
-        let _turn = self.workloads.lock().await;
-        done(record::record(&self.context).await)
+        let _guard = self.workloads_lock.lock().await;
+        or_failed(record::record_workloads(&self.context).await)
     }
 
     /// Takes no lock, because predicting the effect of a reboot changes nothing.
-    async fn workloads(&self) -> Result<Json<Outlook>, Error> {
-        json(&done(outlook::outlook(&self.context).await)?)
+    async fn workloads(&self) -> Result<Json<RebootOutlook>, Error> {
+        json_reply(&or_failed(outlook::predict_all_workloads(&self.context).await)?)
     }
 
-    async fn run_hooks(&self, point: &str, cycle: Json<Cycle>) -> Result<Json<HooksReport>, Error> {
+    async fn run_hooks(
+        &self,
+        point: &str,
+        cycle: Json<HookCycleInfo>,
+    ) -> Result<Json<HooksReport>, Error> {
         let unknown = || Error::InvalidArgument(format!("unknown hook point {point:?}"));
-        let point = Point::named(point).ok_or_else(unknown)?;
-        let cycle = argument(cycle.parse())?;
-        let mut tried = self.hooks.lock().await;
-        json(&done(hooks::run(&self.context, &self.bus, point, cycle, &mut tried).await)?)
+        let point = HookPoint::from_name(point).ok_or_else(unknown)?;
+        let cycle = check_json_argument(cycle.parse())?;
+        let mut last_failure = self.hooks_lock.lock().await;
+        json_reply(&or_failed(
+            hooks::run_hooks(&self.context, &self.bus, point, cycle, &mut last_failure).await,
+        )?)
     }
 
     /// Takes no lock, because querying the `gone.d` programs changes nothing.
@@ -307,88 +364,110 @@ impl ExecutorMethods for Admitted {
         name: &str,
         instance: &str,
     ) -> Result<Json<Option<String>>, Error> {
-        json(&gone::ask(&self.context, &self.bus, gone::Missing { node, name, instance }).await)
+        json_reply(
+            &gone::query_gone_programs(
+                &self.context,
+                &self.bus,
+                gone::MissingMachine { node, name, instance },
+            )
+            .await,
+        )
     }
 
-    async fn restart_stale(&self, plan: &str) -> Result<Json<Report>, Error> {
-        let plan = plan_id(plan)?;
-        let _turn = self.workloads.lock().await;
-        json(&done(stale::restart(&self.context, &plan).await)?)
+    async fn restart_stale(&self, plan: &str) -> Result<Json<StaleReport>, Error> {
+        let plan = parse_plan_id(plan)?;
+        let _guard = self.workloads_lock.lock().await;
+        json_reply(&or_failed(stale::restart_stale_services(&self.context, &plan).await)?)
     }
 
     async fn restore(&self, grace_secs: u64) -> Result<Json<Vec<String>>, Error> {
         let grace = Duration::from_secs(grace_secs);
-        if grace > LONGEST_GRACE {
-            return Err(Error::InvalidArgument(format!("a grace period of {grace_secs} s is too long")));
+        if grace > MAX_RESTORE_GRACE {
+            return Err(Error::InvalidArgument(format!(
+                "a grace period of {grace_secs} s is too long"
+            )));
         }
-        let _turn = self.workloads.lock().await;
-        let mut restored = done(restore::restore(&self.context, grace).await)?;
-        restored.extend(done(recreate::after_restore(&self.context).await)?);
-        json(&restored)
+        let _guard = self.workloads_lock.lock().await;
+        let mut restored = or_failed(restore::restore_workloads(&self.context, grace).await)?;
+        restored.extend(or_failed(recreate::recreate_containers(&self.context).await)?);
+        json_reply(&restored)
     }
 
     async fn restore_again(&self) -> Result<Json<Vec<String>>, Error> {
-        let _turn = self.workloads.lock().await;
-        json(&done(restore::again(&self.context).await)?)
+        let _guard = self.workloads_lock.lock().await;
+        json_reply(&or_failed(restore::retry_restore(&self.context).await)?)
     }
 
     async fn verify(&self, plan: &str, or_undone: bool) -> Result<Json<HealthReport>, Error> {
-        let plan = maybe_plan_id(plan)?;
+        let plan = parse_optional_plan_id(plan)?;
         let cycle = if or_undone { CycleState::Failed } else { CycleState::Running };
         // Check recreated containers first, so that the health check sees the result of any
         // container rollback.
-        let recreated = done(recreate::verify(&self.context, cycle).await)?;
+        let recreated = or_failed(recreate::verify_recreated(&self.context, cycle).await)?;
         let HealthReport { mut failing, missing, awaited, .. } =
-            done(verify::verify(&self.context).await)?;
+            or_failed(verify::verify_health(&self.context).await)?;
         failing.extend(recreated);
         let mut ties = Vec::new();
         if let Some(plan) = plan {
             if !or_undone && !missing.is_empty() {
-                ties = self.ties.lock().await.ties(&self.context, &plan, &missing).await;
+                ties = self
+                    .attribution_cache
+                    .lock()
+                    .await
+                    .related_packages(&self.context, &plan, &missing)
+                    .await;
             }
-            let expected =
-                if or_undone { Expected::InstalledOrUndone } else { Expected::Installed };
-            failing.extend(match packages(ImagePlan::of(&self.context.layout, &plan))? {
-                Some(image) => done(image.problems(expected))?,
-                None => {
-                    packages(apply::verify_installed(&self.context.layout, &plan, expected).await)?
-                }
+            let expected = if or_undone {
+                ExpectedPlanState::InstalledOrRolledBack
+            } else {
+                ExpectedPlanState::Installed
+            };
+            failing.extend(match or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+                Some(image) => or_failed(image.health_problems(expected))?,
+                None => or_package_error(
+                    apply::verify_installed(&self.context.layout, &plan, expected).await,
+                )?,
             });
         }
-        json(&HealthReport { failing, missing, ties, awaited })
+        json_reply(&HealthReport { failing, missing, suspect_packages: ties, awaited })
     }
 
-    async fn awaited(&self) -> Result<Json<Vec<Awaited>>, Error> {
-        json(&done(verify::awaited(&self.context).await)?)
+    async fn awaited(&self) -> Result<Json<Vec<StartingWorkload>>, Error> {
+        json_reply(&or_failed(verify::starting_workloads(&self.context).await)?)
     }
 
     async fn at_work(&self) -> Result<Json<Vec<String>>, Error> {
-        json(&done(verify::at_work(&self.context).await)?)
+        json_reply(&or_failed(verify::busy_workloads(&self.context).await)?)
     }
 
     async fn confirm(&self, plan: &str) -> Result<(), Error> {
-        let plan = maybe_plan_id(plan)?;
-        let _turn = self.packages.preempt().await;
+        let plan = parse_optional_plan_id(plan)?;
+        let _guard = self.packages_lock.preempt().await;
         if let Some(plan) = &plan {
-            if let Some(image) = packages(ImagePlan::of(&self.context.layout, plan))? {
-                done(image.confirm(&self.bus).await)?;
+            if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, plan))? {
+                or_failed(image.confirm(&self.bus).await)?;
                 // The image is now the boot default, so a failed cleanup must not trigger a
                 // rollback.
-                return self.tidy(Some(plan)).or(Ok(()));
+                return self.clean_up_cycle(Some(plan)).or(Ok(()));
             }
             // Free the snapshot first: confirming deletes the plan's reference to it.
-            snapshot::free(&self.context.layout, plan).await;
-            packages(confirm::confirm_and_keep(&self.context.layout, plan, self.keep_rollback()))?;
+            snapshot::discard_snapshot(&self.context.layout, plan).await;
+            or_package_error(confirm::confirm_and_keep_rollback(
+                &self.context.layout,
+                plan,
+                self.keep_rollback(),
+            ))?;
         }
-        self.tidy(plan.as_ref())?;
-        old_kernels::confirmed(&self.context, &self.bus).await;
+        self.clean_up_cycle(plan.as_ref())?;
+        old_kernels::clean_up_kernels(&self.context, &self.bus).await;
         Ok(())
     }
 
     async fn reboot(&self, boot_id: &str, by_hand: bool) -> Result<Json<RebootReport>, Error> {
-        let boot_id = valid_boot_id(boot_id)?;
-        let _turn = self.workloads.lock().await;
-        let requester = if by_hand { soft::Requester::Person } else { soft::Requester::Cycle };
-        json(&done(request::reboot(&self.context, boot_id, requester).await)?)
+        let boot_id = validate_boot_id(boot_id)?;
+        let _guard = self.workloads_lock.lock().await;
+        let requester =
+            if by_hand { soft::RebootRequester::Admin } else { soft::RebootRequester::Cycle };
+        json_reply(&or_failed(request::reboot(&self.context, boot_id, requester).await)?)
     }
 }

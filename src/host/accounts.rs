@@ -17,7 +17,7 @@ const ACL_GROUP: u16 = 8;
 
 /// The ids that decide which files a user may open.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Credentials {
+pub struct UnixCredentials {
     pub uid: u32,
     /// Primary group.
     pub gid: u32,
@@ -25,12 +25,13 @@ pub struct Credentials {
     pub groups: Vec<u32>,
 }
 
-impl Credentials {
+impl UnixCredentials {
     /// Returns the ids of the local account `name`, or `None` if it does not exist.
     #[must_use]
-    pub fn of_account(name: &str) -> Option<Self> {
+    pub fn from_account(name: &str) -> Option<Self> {
         let (uid, gid) = node::user_and_group(name)?;
-        let groups = groups_of(&fs::read_to_string("/etc/group").unwrap_or_default(), name);
+        let groups =
+            supplementary_groups(&fs::read_to_string("/etc/group").unwrap_or_default(), name);
         Some(Self { uid, gid, groups })
     }
 
@@ -38,7 +39,7 @@ impl Credentials {
     /// the process has exited or runs a setuid program, because any user can start `su` with a
     /// name, arguments and open files of their choice.
     #[must_use]
-    pub fn of_process(process: &Path) -> Option<Self> {
+    pub fn from_process(process: &Path) -> Option<Self> {
         if fs::metadata(process.join("exe")).is_ok_and(|exe| exe.mode() & SET_USER_ID != 0) {
             return None;
         }
@@ -96,7 +97,7 @@ impl Credentials {
 }
 
 /// Returns the groups that list `user` as a member, given the content of `/etc/group`.
-fn groups_of(group_file: &str, user: &str) -> Vec<u32> {
+fn supplementary_groups(group_file: &str, user: &str) -> Vec<u32> {
     let member = |line: &str| {
         let mut fields = line.split(':').skip(2);
         let gid = fields.next()?.parse().ok()?;
@@ -130,15 +131,16 @@ mod tests {
     #[test]
     fn supplementary_groups_are_found_by_the_whole_name() {
         let text = "root:x:0:\nssl-cert:x:104:postgres,lockkeeper\nother:x:7:lockkeeper-hub\nbad\n";
-        assert_eq!(groups_of(text, "lockkeeper"), [104]);
+        assert_eq!(supplementary_groups(text, "lockkeeper"), [104]);
     }
 
     #[test]
-    fn write_access_is_judged_as_the_kernel_judges_it() {
+    fn may_write_agrees_with_the_kernel() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path();
         chown(path, Some(4000), Some(4001)).unwrap();
-        let user = |uid, groups: &[u32]| Credentials { uid, gid: 4100, groups: groups.to_vec() };
+        let user =
+            |uid, groups: &[u32]| UnixCredentials { uid, gid: 4100, groups: groups.to_vec() };
         let users = [user(4000, &[]), user(4002, &[4001]), user(4003, &[]), user(4004, &[4005])];
         let writers = || {
             users.each_ref().map(|user| {

@@ -4,19 +4,19 @@ use std::{fs, io, path::Path};
 
 use crate::layout::Layout;
 
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-const CONTAINER: &str = "/run/systemd/container";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+const CONTAINER_TYPE_PATH: &str = "/run/systemd/container";
 
-const STAT: &str = "/proc/stat";
+const PROC_STAT_PATH: &str = "/proc/stat";
 
 /// The boot id cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot read {BOOT_ID}")]
+#[error("cannot read {BOOT_ID_PATH}")]
 pub struct BootIdError(#[source] io::Error);
 
 /// Returns when the kernel booted, in seconds since the epoch.
-pub fn kernel_started() -> io::Result<i64> {
-    let text = fs::read_to_string(STAT)?;
+pub fn kernel_boot_time() -> io::Result<i64> {
+    let text = fs::read_to_string(PROC_STAT_PATH)?;
     let line = text.lines().find_map(|line| line.strip_prefix("btime "));
     let missing = || io::Error::new(io::ErrorKind::InvalidData, "/proc/stat has no btime");
     line.and_then(|number| number.trim().parse().ok()).ok_or_else(missing)
@@ -25,14 +25,14 @@ pub fn kernel_started() -> io::Result<i64> {
 /// Returns the kernel's boot id, a UUID with dashes. Container managers give each container its own
 /// boot id.
 pub fn boot_id() -> Result<String, BootIdError> {
-    Ok(fs::read_to_string(BOOT_ID).map_err(BootIdError)?.trim().to_owned())
+    Ok(fs::read_to_string(BOOT_ID_PATH).map_err(BootIdError)?.trim().to_owned())
 }
 
 /// Returns the type of container that this system runs in (`systemd-nspawn`, `lxc`, `docker`, …),
 /// as detected by PID 1, or `None` outside a container.
 #[must_use]
-pub fn container() -> Option<String> {
-    container_at(Path::new(CONTAINER))
+pub fn container_type() -> Option<String> {
+    read_container_type(Path::new(CONTAINER_TYPE_PATH))
 }
 
 /// Returns whether this system is a container, in which case the kernel and microcode belong to the
@@ -41,10 +41,10 @@ pub fn container() -> Option<String> {
 pub fn is_container(layout: &Layout) -> bool {
     ["run/systemd/container", "run/host/container-manager", "run/.containerenv", ".dockerenv"]
         .iter()
-        .any(|path| layout.at(path).exists())
+        .any(|path| layout.system_path(path).exists())
 }
 
-fn container_at(path: &Path) -> Option<String> {
+fn read_container_type(path: &Path) -> Option<String> {
     let kind = fs::read_to_string(path).ok()?;
     Some(kind.trim().to_owned()).filter(|kind| !kind.is_empty())
 }
@@ -68,14 +68,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_boot_id_of_this_boot_is_one() {
+    fn current_boot_id_is_valid_and_malformed_ids_are_not() {
         let id = boot_id().unwrap();
         assert!(is_boot_id(&id), "{id}");
         assert!(is_boot_id(&format!("{id}+12")));
         for bad in ["+", "+0", "+01", "+a", "+1+1", "+12345678901"] {
             assert!(!is_boot_id(&format!("{id}{bad}")), "{bad}");
         }
-        assert!(kernel_started().unwrap() > 0);
+        assert!(kernel_boot_time().unwrap() > 0);
         assert!(
             !is_boot_id(&id.replace('-', ""))
                 && !is_boot_id("")
@@ -84,11 +84,11 @@ mod tests {
     }
 
     #[test]
-    fn a_container_names_its_kind() {
+    fn container_type_is_read_from_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("container");
-        assert_eq!(container_at(&path), None);
+        assert_eq!(read_container_type(&path), None);
         fs::write(&path, "systemd-nspawn\n").unwrap();
-        assert_eq!(container_at(&path).as_deref(), Some("systemd-nspawn"));
+        assert_eq!(read_container_type(&path).as_deref(), Some("systemd-nspawn"));
     }
 }

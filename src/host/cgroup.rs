@@ -4,8 +4,8 @@ use std::{fs, path::Path};
 
 /// Returns the system unit of the process whose `/proc` directory is `proc_dir`.
 #[must_use]
-pub fn unit(folder: &Path) -> Option<String> {
-    of(&fs::read_to_string(folder.join("cgroup")).ok()?)
+pub fn process_unit(proc_dir: &Path) -> Option<String> {
+    parse_unit(&fs::read_to_string(proc_dir.join("cgroup")).ok()?)
 }
 
 /// Returns the first service or scope in the cgroup path. Anything below it, such as a user's units
@@ -13,13 +13,13 @@ pub fn unit(folder: &Path) -> Option<String> {
 ///
 /// With two hierarchies, systemd may use either. The one named `systemd` is preferred, but a
 /// container may see its host's hierarchy of that name, so the unified one is the fallback.
-fn of(text: &str) -> Option<String> {
+fn parse_unit(text: &str) -> Option<String> {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.sort_by_key(|line| !line.contains(":name=systemd:"));
-    lines.into_iter().find_map(unit_in)
+    lines.into_iter().find_map(unit_in_line)
 }
 
-fn unit_in(line: &str) -> Option<String> {
+fn unit_in_line(line: &str) -> Option<String> {
     let (number, rest) = line.split_once(':')?;
     let (controllers, path) = rest.split_once(':')?;
     if controllers != "name=systemd" && !(number == "0" && controllers.is_empty()) {
@@ -33,10 +33,10 @@ fn unit_in(line: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::of;
+    use super::parse_unit;
 
     #[test]
-    fn the_first_unit_of_the_path_is_it() {
+    fn first_unit_in_the_cgroup_path_is_chosen() {
         for (text, expected) in [
             ("0::/system.slice/ssh.service\n", Some("ssh.service")),
             ("0::/init.scope\n", Some("init.scope")),
@@ -58,7 +58,7 @@ mod tests {
             ),
             ("8:pids:/\n1:name=systemd:/\n0::/system.slice/b.service\n", Some("b.service")),
         ] {
-            assert_eq!(of(text).as_deref(), expected, "{text}");
+            assert_eq!(parse_unit(text).as_deref(), expected, "{text}");
         }
     }
 }

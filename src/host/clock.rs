@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper_core::time::Mono;
+use lockkeeper_core::time::MonotonicTime;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Returns the wall-clock time, for maintenance windows and for display. It may jump.
@@ -24,8 +24,8 @@ pub fn since_boot() -> Duration {
 
 /// Returns the time since boot in the type that the state machine uses.
 #[must_use]
-pub fn mono() -> Mono {
-    Mono(u64::try_from(since_boot().as_millis()).unwrap_or(u64::MAX))
+pub fn mono() -> MonotonicTime {
+    MonotonicTime(u64::try_from(since_boot().as_millis()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

@@ -27,13 +27,10 @@ use super::command_line;
 pub enum CommandError {
     /// The program could not be started.
     #[error("cannot run {program}")]
-    Start {
-        program: String,
-        source: std::io::Error,
-    },
+    Start { program: String, source: std::io::Error },
     /// The program exceeded its timeout, and was stopped.
     #[error("{program} did not finish within {} minutes, and was stopped (command: {line})", .limit.as_secs() / 60)]
-    Late {
+    TimedOut {
         program: String,
         /// The timeout that was exceeded.
         limit: Duration,
@@ -57,10 +54,10 @@ pub enum CommandError {
 /// A builder for running an external program. No environment variables are inherited, standard
 /// input is /dev/null, and the output is captured.
 #[derive(Debug)]
-pub struct Command {
+pub struct HostCommand {
     program: String,
     inner: tokio::process::Command,
-    online: bool,
+    needs_network: bool,
     log_option: Option<&'static str>,
     limit: Duration,
 }
@@ -72,18 +69,18 @@ pub const FETCH_UNITS: &str = "lockkeeper-fetch-*";
 pub const SAVE_UNITS: &str = "lockkeeper-save-*";
 
 /// The timeout for a program, unless the caller sets another one.
-const LIMIT: Duration = Duration::from_secs(3600);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The timeout for programs that download packages or write a whole system image, which can take
 /// long on a slow connection or disk.
-const LONG: Duration = Duration::from_secs(24 * 3600);
+const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Size limit for standard output and for standard error. The package records of a whole repository
 /// take 50 MB.
 const MAX_OUTPUT_BYTES: u64 = 128 << 20;
 /// Extra time before we kill a program ourselves, so that systemd's timeout fires first for
 /// programs in a unit.
-const LEEWAY: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });
+const TIMEOUT_GRACE: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });
 
-impl Command {
+impl HostCommand {
     /// Creates a command. `program` is looked up only in a fixed system `PATH`.
     #[must_use]
     #[allow(clippy::disallowed_methods)] // all external programs are run through this type
@@ -96,7 +93,13 @@ impl Command {
             .env("HOME", "/root")
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        Self { program: program.to_owned(), inner, online: false, log_option: None, limit: LIMIT }
+        Self {
+            program: program.to_owned(),
+            inner,
+            needs_network: false,
+            log_option: None,
+            limit: DEFAULT_TIMEOUT,
+        }
     }
 
     /// Adds one argument.
@@ -131,13 +134,13 @@ impl Command {
     /// [`Self::run_unchecked`] and [`Self::output`] run the program in a transient unit, sandboxed
     /// by the drop-ins for `lockkeeper-fetch-.service` (systemd.unit(5)).
     #[must_use]
-    pub fn online(self) -> Self {
-        Self { online: true, limit: LONG, ..self }
+    pub fn with_network(self) -> Self {
+        Self { needs_network: true, limit: LONG_TIMEOUT, ..self }
     }
 
     /// Sets the time after which the program is killed.
     #[must_use]
-    pub fn within(self, limit: Duration) -> Self {
+    pub fn with_timeout(self, limit: Duration) -> Self {
         Self { limit, ..self }
     }
 
@@ -150,18 +153,18 @@ impl Command {
 
     /// Runs the program in its own transient unit, outside this process's sandbox.
     #[must_use]
-    pub fn outside(self) -> Self {
-        self.within(LONG).by_systemd(&[])
+    pub fn outside_sandbox(self) -> Self {
+        self.with_timeout(LONG_TIMEOUT).wrap_in_systemd_run(&[])
     }
 
     /// Runs the program in a transient unit, sandboxed by the drop-in for
     /// `lockkeeper-save-.service`.
     #[must_use]
     pub fn in_save_unit(self) -> Self {
-        self.within(LONG).by_systemd(&[unit_option(SAVE_UNITS)])
+        self.with_timeout(LONG_TIMEOUT).wrap_in_systemd_run(&[unit_option(SAVE_UNITS)])
     }
 
-    fn by_systemd(self, options: &[String]) -> Self {
+    fn wrap_in_systemd_run(self, options: &[String]) -> Self {
         let arguments = crate::systemd_run::arguments(self.inner.as_std(), self.limit);
         let unit = Self::new("systemd-run").args(options).args(arguments);
         Self { program: self.program, limit: self.limit, ..unit }
@@ -172,7 +175,7 @@ impl Command {
     pub fn pipe(mut self, mut next: Self) -> Result<Self, CommandError> {
         let start = |source| CommandError::Start { program: self.program.clone(), source };
         self.inner.stdout(Stdio::piped()).stderr(Stdio::null());
-        debug!("{}: started", self.line());
+        debug!("{}: started", self.shell_line());
         let mut child = self.inner.spawn().map_err(start)?;
         let output = child.stdout.take().map(TryInto::<Stdio>::try_into);
         if let Some(output) = output {
@@ -185,39 +188,43 @@ impl Command {
 
     /// Runs the program and returns its standard output. A non-zero exit status is an error.
     pub async fn output(self) -> Result<String, CommandError> {
-        let (program, line) = (self.program.clone(), self.line());
-        let done = self.finish().await?;
+        let (program, line) = (self.program.clone(), self.shell_line());
+        let done = self.run_unchecked().await?;
         if done.status.success() {
             return Ok(done.stdout);
         }
-        let stderr = last_lines(done.said(), 5);
+        let stderr = last_lines(done.error_output(), 5);
         Err(CommandError::Status {
             program,
             status: done.status.to_string(),
             stderr,
-            line: for_error(&line),
+            line: command_line_for_error(&line),
         })
     }
 
     /// Runs the program and returns its output whatever the exit status, for callers that need the
     /// output of a failed run.
-    pub async fn finish(self) -> Result<Finished, CommandError> {
-        let mut ready = self;
-        let (begun, limit, line) = (Instant::now(), ready.limit, ready.line());
-        if ready.online && !has_network() {
-            ready = ready.by_systemd(&[unit_option(FETCH_UNITS)]);
+    pub async fn run_unchecked(self) -> Result<CommandOutput, CommandError> {
+        let mut command = self;
+        let (started, limit, line) = (Instant::now(), command.limit, command.shell_line());
+        if command.needs_network && !has_network() {
+            command = command.wrap_in_systemd_run(&[unit_option(FETCH_UNITS)]);
         }
-        let late =
-            || CommandError::Late { program: ready.program.clone(), limit, line: for_error(&line) };
-        let out =
-            timeout(limit + LEEWAY, capture(&mut ready.inner)).await.map_err(|_late| late())?;
-        if begun.elapsed() >= limit && out.as_ref().is_ok_and(|out| !out.status.success()) {
-            return Err(late());
+        let timed_out = || CommandError::TimedOut {
+            program: command.program.clone(),
+            limit,
+            line: command_line_for_error(&line),
+        };
+        let out = timeout(limit + TIMEOUT_GRACE, capture(&mut command.inner))
+            .await
+            .map_err(|_elapsed| timed_out())?;
+        if started.elapsed() >= limit && out.as_ref().is_ok_and(|out| !out.status.success()) {
+            return Err(timed_out());
         }
         let out =
-            out.map_err(|source| CommandError::Start { program: ready.program.clone(), source })?;
-        log_end(&line, out.status, begun);
-        Ok(Finished {
+            out.map_err(|source| CommandError::Start { program: command.program.clone(), source })?;
+        log_exit(&line, out.status, started);
+        Ok(CommandOutput {
             status: out.status,
             stdout: String::from_utf8_lossy(&out.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&out.stderr).into_owned(),
@@ -227,12 +234,12 @@ impl Command {
     /// Runs the program to completion so that it survives if this process dies, for work that must
     /// not be interrupted. It gets its own process group, and writes directly to `log` instead of a
     /// pipe that could break.
-    pub async fn run_apart(mut self, log: &File) -> Result<ExitStatus, CommandError> {
+    pub async fn run_detached(mut self, log: &File) -> Result<ExitStatus, CommandError> {
         let start = |source| CommandError::Start { program: self.program.clone(), source };
         let handles = || io::Result::Ok((log.try_clone()?, log.try_clone()?));
         let (out, err) = handles().map_err(start)?;
         self.inner.stdout(out).stderr(err).process_group(0).kill_on_drop(false);
-        let (begun, line) = (Instant::now(), self.line());
+        let (started, line) = (Instant::now(), self.shell_line());
         let child = if let Some(option) = self.log_option {
             // Unlike `try_clone`, `dup` does not set close-on-exec, so the child inherits the
             // descriptor.
@@ -245,24 +252,24 @@ impl Command {
             .map_err(start)?
             .wait()
             .await
-            .inspect(|status| log_end(&line, *status, begun))
+            .inspect(|status| log_exit(&line, *status, started))
             .map_err(start)
     }
 
-    fn line(&self) -> String {
-        command_line::of(self.inner.as_std())
+    fn shell_line(&self) -> String {
+        command_line::to_shell_line(self.inner.as_std())
     }
 }
 
 /// Returns a `--unit=` option for `systemd-run` with a unique name that matches `pattern`.
 fn unit_option(pattern: &str) -> String {
-    static STARTED: AtomicU32 = AtomicU32::new(0);
-    let number = STARTED.fetch_add(1, Ordering::Relaxed);
+    static UNITS_STARTED: AtomicU32 = AtomicU32::new(0);
+    let number = UNITS_STARTED.fetch_add(1, Ordering::Relaxed);
     format!("--unit={}{}-{number}", pattern.trim_end_matches('*'), process::id())
 }
 
 /// Returns the path of the running executable, even if an upgrade has replaced the file since.
-pub fn own_program() -> io::Result<PathBuf> {
+pub fn own_executable() -> io::Result<PathBuf> {
     let path = std::env::current_exe()?;
     let text = path.to_string_lossy();
     Ok(text.strip_suffix(" (deleted)").map_or_else(|| path.clone(), PathBuf::from))
@@ -287,13 +294,13 @@ async fn capture(command: &mut tokio::process::Command) -> io::Result<process::O
     Ok(process::Output { status: child.wait().await?, stdout, stderr })
 }
 
-fn log_end(line: &str, status: ExitStatus, begun: Instant) {
-    debug!("{line}: {status} after {}", text::duration(begun.elapsed(), Precision::Seconds));
+fn log_exit(line: &str, status: ExitStatus, started: Instant) {
+    debug!("{line}: {status} after {}", text::duration(started.elapsed(), Precision::Seconds));
 }
 
 /// Returns the command line to quote in an error. Errors appear in `rebootctl explain` and the
 /// login message, so a long command is logged to the journal instead.
-fn for_error(line: &str) -> String {
+fn command_line_for_error(line: &str) -> String {
     if line.len() <= 300 {
         return line.to_owned();
     }
@@ -310,16 +317,16 @@ pub fn has_network() -> bool {
 
 /// The exit status and output of a finished program.
 #[derive(Debug)]
-pub struct Finished {
+pub struct CommandOutput {
     pub status: ExitStatus,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Finished {
+impl CommandOutput {
     /// Returns the program's standard error, or its standard output if standard error is empty.
     #[must_use]
-    pub fn said(&self) -> &str {
+    pub fn error_output(&self) -> &str {
         if self.stderr.trim().is_empty() { &self.stdout } else { &self.stderr }
     }
 }
@@ -336,34 +343,36 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_error_has_a_command_that_a_shell_runs_the_same_way() {
-        let fails = Command::new("sh").args(["-c", "echo \"$@\"; false", "-", "it's  $HOME; `id`"]);
+    async fn command_line_in_an_error_can_be_pasted_into_a_shell() {
+        let fails =
+            HostCommand::new("sh").args(["-c", "echo \"$@\"; false", "-", "it's  $HOME; `id`"]);
         let Err(CommandError::Status { line, stderr, .. }) = fails.output().await else {
             panic!("expected the command to fail");
         };
-        let pasted = Command::new("sh").args(["-c", &line]).finish().await.unwrap();
+        let pasted = HostCommand::new("sh").args(["-c", &line]).run_unchecked().await.unwrap();
         assert_eq!([stderr.as_str(), pasted.stdout.trim()], ["it's  $HOME; `id`"; 2]);
     }
 
     #[tokio::test]
     async fn an_error_shows_no_password() {
-        let fails = Command::new("false").arg("Proxy=http://me:s@cret@localhost/a@b");
+        let fails = HostCommand::new("false").arg("Proxy=http://me:s@cret@localhost/a@b");
         let error = fails.output().await.unwrap_err().to_string();
         assert!(error.contains("Proxy=http://localhost/a@b") && !error.contains("cret"), "{error}");
     }
 
     #[tokio::test]
     async fn a_program_that_prints_too_much_is_an_error() {
-        let flood = Command::new("head").args(["-c", "200M", "/dev/zero"]).finish().await;
+        let flood =
+            HostCommand::new("head").args(["-c", "200M", "/dev/zero"]).run_unchecked().await;
         let error = lockkeeper_core::error::chain(&flood.map(drop).unwrap_err());
         assert_eq!(error, "cannot run head: it printed more than 128 MiB");
     }
 
     #[tokio::test]
-    async fn what_hangs_is_stopped_and_named() {
-        let hangs = Command::new("sleep").arg("3600").within(Duration::from_millis(100));
-        let error = hangs.finish().await.unwrap_err();
-        assert!(matches!(error, CommandError::Late { .. }), "{error}");
+    async fn hanging_program_is_killed_and_named_in_the_error() {
+        let hangs = HostCommand::new("sleep").arg("3600").with_timeout(Duration::from_millis(100));
+        let error = hangs.run_unchecked().await.unwrap_err();
+        assert!(matches!(error, CommandError::TimedOut { .. }), "{error}");
         assert!(error.to_string().starts_with("sleep did not finish within"), "{error}");
     }
 }

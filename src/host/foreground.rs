@@ -15,9 +15,9 @@ use tokio::signal::unix::{self, SignalKind};
 
 /// Handlers for the signals that would otherwise terminate this process.
 #[derive(Debug)]
-pub struct Signals(Vec<(Signal, unix::Signal)>);
+pub struct TerminationSignals(Vec<(Signal, unix::Signal)>);
 
-impl Signals {
+impl TerminationSignals {
     /// Starts catching SIGHUP, SIGINT, SIGQUIT and SIGTERM. Signals that are already ignored
     /// (`nohup`) stay ignored, also for the command.
     pub fn catch() -> io::Result<Self> {
@@ -33,7 +33,7 @@ impl Signals {
     }
 
     /// Waits for the next caught signal.
-    pub async fn received(&mut self) -> Signal {
+    pub async fn recv(&mut self) -> Signal {
         poll_fn(|context| {
             let mut all = self.0.iter_mut();
             all.find_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal))
@@ -46,13 +46,17 @@ impl Signals {
 /// Runs `program` and waits for it to exit, even if signals arrive. Returns its exit code, or 128
 /// plus the number of the signal that killed it.
 #[allow(clippy::disallowed_methods)] // the command must inherit our environment and terminal
-pub async fn run(program: &OsStr, args: &[OsString], signals: &mut Signals) -> io::Result<u8> {
+pub async fn run(
+    program: &OsStr,
+    args: &[OsString],
+    signals: &mut TerminationSignals,
+) -> io::Result<u8> {
     let mut child = tokio::process::Command::new(program).args(args).spawn()?;
     let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
     let status = loop {
         tokio::select! {
             biased;
-            signal = signals.received() => {
+            signal = signals.recv() => {
                 // Forward only SIGHUP and SIGTERM. The terminal sends SIGINT and SIGQUIT to the
                 // command itself.
                 if let Some(pid) = pid && [Signal::HUP, Signal::TERM].contains(&signal) {

@@ -30,8 +30,8 @@ fn mac_address(interface: &Path, in_managed_container: bool) -> Option<String> {
         // Accept only this container's end of a veth pair. The veth interfaces of nested containers
         // belong to a bridge.
         let is_uplink = read("iflink")? != read("ifindex")? && !has("master");
-        let lasts = in_managed_container && is_uplink && assigned == SET_BY_USERSPACE;
-        return read("address").filter(|_| lasts);
+        let is_stable = in_managed_container && is_uplink && assigned == SET_BY_USERSPACE;
+        return read("address").filter(|_| is_stable);
     }
     // A bond overwrites the addresses of its members.
     let address = read("bonding_slave/perm_hwaddr")

@@ -6,20 +6,20 @@ use lockkeeper_core::packages::plan::PlanId;
 
 /// The executor's state directory. systemd creates it, and refuses to start the executor if it is a
 /// symlink.
-pub const EXECUTOR_STATE: &str = "/var/lib/lockkeeper-executor";
+pub const EXECUTOR_STATE_DIR: &str = "/var/lib/lockkeeper-executor";
 
 /// The executor's state directory is a symlink, typically because it was moved to another disk.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{EXECUTOR_STATE} is a symlink, so systemd does not start the executor: use a bind mount instead \
+    "{EXECUTOR_STATE_DIR} is a symlink, so systemd does not start the executor: use a bind mount instead \
         (rebootctl doctor shows the commands)"
 )]
-pub struct StateIsLink;
+pub struct StateDirIsSymlink;
 
 /// Returns an error value if [`EXECUTOR_STATE_DIR`] is a symlink.
 #[must_use]
-pub fn is_link() -> Option<StateIsLink> {
-    Path::new(EXECUTOR_STATE).is_symlink().then_some(StateIsLink)
+pub fn detect_state_dir_symlink() -> Option<StateDirIsSymlink> {
+    Path::new(EXECUTOR_STATE_DIR).is_symlink().then_some(StateDirIsSymlink)
 }
 
 /// The root directory of the managed system, and the directory where lockkeeper keeps its package
@@ -29,8 +29,8 @@ pub struct Layout {
     state: PathBuf,
     root: PathBuf,
     apt_config: Option<PathBuf>,
-    services: bool,
-    limit: Option<u64>,
+    manage_services: bool,
+    download_limit: Option<u64>,
 }
 
 impl Layout {
@@ -41,33 +41,33 @@ impl Layout {
             state: state.to_owned(),
             root: PathBuf::from("/"),
             apt_config: None,
-            services: true,
-            limit: None,
+            manage_services: true,
+            download_limit: None,
         }
     }
 
     /// Forbids maintainer scripts to start or stop services, for an offline update during boot.
     #[must_use]
     pub fn without_services(self) -> Self {
-        Self { services: false, ..self }
+        Self { manage_services: false, ..self }
     }
 
     /// Returns whether maintainer scripts may start and stop services.
     #[must_use]
-    pub fn with_services(&self) -> bool {
-        self.services
+    pub fn may_manage_services(&self) -> bool {
+        self.manage_services
     }
 
     /// Limits downloads from repositories to `limit` bytes per second.
     #[must_use]
-    pub fn limited(self, limit: Option<u64>) -> Self {
-        Self { limit, ..self }
+    pub fn with_download_limit(self, limit: Option<u64>) -> Self {
+        Self { download_limit: limit, ..self }
     }
 
     /// Returns the download limit in bytes per second, if one is set.
     #[must_use]
-    pub fn limit(&self) -> Option<u64> {
-        self.limit
+    pub fn download_limit(&self) -> Option<u64> {
+        self.download_limit
     }
 
     /// Returns the layout of a system in the directory `root`. apt reads `apt_config` first (as
@@ -78,124 +78,124 @@ impl Layout {
             state: state.to_owned(),
             root: root.to_owned(),
             apt_config: Some(apt_config.to_owned()),
-            services: true,
-            limit: None,
+            manage_services: true,
+            download_limit: None,
         }
     }
 
     /// Returns the directory that holds lockkeeper's own files.
     #[must_use]
-    pub fn state(&self) -> &Path {
+    pub fn state_dir(&self) -> &Path {
         &self.state
     }
 
     /// Returns the directory with lockkeeper's private copy of all package lists.
     #[must_use]
-    pub fn lists(&self) -> PathBuf {
+    pub fn lists_dir(&self) -> PathBuf {
         self.state.join("lists")
     }
 
     /// Returns the directory of symlinks to the private package lists, without those of broken
     /// sources. It exists only while a source is broken.
     #[must_use]
-    pub fn current_lists(&self) -> PathBuf {
+    pub fn current_lists_dir(&self) -> PathBuf {
         self.state.join("current-lists")
     }
 
     /// Returns the directory of symlinks to the files in sources.list.d that apt accepts. It exists
     /// only while apt rejects one of them.
     #[must_use]
-    pub fn valid_sources(&self) -> PathBuf {
+    pub fn valid_sources_dir(&self) -> PathBuf {
         self.state.join("valid-sources")
     }
 
     /// Returns the private sources.list, which adds a channel release's repositories to the
     /// system's own. It exists only if the release has any.
     #[must_use]
-    pub fn sources(&self) -> PathBuf {
+    pub fn sources_list_path(&self) -> PathBuf {
         self.state.join("sources.list")
     }
 
     /// Returns an archive cache that stays empty, so that apt never considers a package already
     /// downloaded.
     #[must_use]
-    pub fn no_archives(&self) -> PathBuf {
+    pub fn empty_archives_dir(&self) -> PathBuf {
         self.state.join("no-archives")
     }
 
     /// Returns the directory with the apt preferences that hide versions from an update check.
     #[must_use]
-    pub fn hidden(&self) -> PathBuf {
+    pub fn hidden_versions_dir(&self) -> PathBuf {
         self.state.join("hidden")
     }
 
     /// Returns the temporary directory with the package lists of only the allowed repositories.
     #[must_use]
-    pub fn wanted(&self) -> PathBuf {
+    pub fn allowed_lists_dir(&self) -> PathBuf {
         self.state.join("wanted")
     }
 
     /// Returns apt's binary cache of the package lists. apt detects by itself when the cache is out
     /// of date.
     #[must_use]
-    pub fn cache(&self) -> PathBuf {
+    pub fn apt_cache_path(&self) -> PathBuf {
         self.state.join("pkgcache.bin")
     }
 
     /// Returns the directory where a canary follower saves packages during their soak period.
     #[must_use]
-    pub fn soaking(&self) -> PathBuf {
+    pub fn soaking_packages_dir(&self) -> PathBuf {
         self.state.join("soaking")
     }
 
     /// Returns the directory for dnf's repository metadata and log.
     #[must_use]
-    pub fn metadata(&self) -> PathBuf {
+    pub fn dnf_cache_dir(&self) -> PathBuf {
         self.state.join("dnf")
     }
 
     /// Returns the directory of all package plans. On an image-based system, each image slot has
     /// its own, just as it has its own packages.
     #[must_use]
-    pub fn plans(&self) -> PathBuf {
+    pub fn plans_dir(&self) -> PathBuf {
         self.state.join("plans")
     }
 
     /// Returns the file that lists the package versions that failed to install here. Each image
     /// slot has its own.
     #[must_use]
-    pub fn faulty(&self) -> PathBuf {
-        self.plans().join("faulty.json")
+    pub fn faulty_versions_path(&self) -> PathBuf {
+        self.plans_dir().join("faulty.json")
     }
 
     /// Returns the file that records the distribution's release. Each image slot has its own.
     #[must_use]
-    pub fn release(&self) -> PathBuf {
-        self.plans().join("release.json")
+    pub fn release_state_path(&self) -> PathBuf {
+        self.plans_dir().join("release.json")
     }
 
     /// Returns the directory of all system image plans, which is shared between image slots.
     #[must_use]
-    pub fn systems(&self) -> PathBuf {
+    pub fn image_plans_dir(&self) -> PathBuf {
         self.state.join("systems")
     }
 
     /// Returns the directory of one package plan or image plan.
     #[must_use]
-    pub fn plan(&self, id: &PlanId) -> PathBuf {
-        let system = self.systems().join(id.as_str());
-        if system.is_dir() { system } else { self.plans().join(id.as_str()) }
+    pub fn plan_dir(&self, id: &PlanId) -> PathBuf {
+        let system = self.image_plans_dir().join(id.as_str());
+        if system.is_dir() { system } else { self.plans_dir().join(id.as_str()) }
     }
 
     /// Returns the directory with the files needed to roll back a plan.
     #[must_use]
-    pub fn back(&self, id: &PlanId) -> PathBuf {
-        self.plan(id).join("back")
+    pub fn rollback_dir(&self, id: &PlanId) -> PathBuf {
+        self.plan_dir(id).join("back")
     }
 
     /// Resolves `path` under the root directory of the managed system.
     #[must_use]
-    pub fn at(&self, path: &str) -> PathBuf {
+    pub fn system_path(&self, path: &str) -> PathBuf {
         self.root.join(path.trim_start_matches('/'))
     }
 

@@ -14,7 +14,7 @@ use super::layout::Layout;
 #[must_use]
 pub fn mount_point(path: &Path) -> PathBuf {
     let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev()).ok();
-    let path = existing(path);
+    let path = nearest_existing(path);
     let own = device(path);
     let inside = path.ancestors().take_while(|above| device(above) == own);
     inside.last().unwrap_or(path).to_owned()
@@ -22,7 +22,7 @@ pub fn mount_point(path: &Path) -> PathBuf {
 
 /// Returns `path` if it exists, and otherwise its nearest existing ancestor.
 #[must_use]
-pub fn existing(path: &Path) -> &Path {
+pub fn nearest_existing(path: &Path) -> &Path {
     path.ancestors().find(|path| path.exists()).unwrap_or(path)
 }
 
@@ -34,9 +34,9 @@ pub struct Mount {
     device: String,
     /// The directory within the file system that is mounted.
     pub root: PathBuf,
-    pub place: PathBuf,
+    pub mount_point: PathBuf,
     /// The file system type, such as `ext4`.
-    pub kind: String,
+    pub fs_type: String,
     /// The mount source: a device such as `/dev/sda1`, or a name specific to the file system.
     pub source: PathBuf,
     /// The file system's own options, such as `rw,subvolid=256`.
@@ -44,23 +44,23 @@ pub struct Mount {
 }
 
 /// Returns the mount that contains `path`. If mounts are stacked, returns the topmost one.
-pub fn holding(layout: &Layout, path: &Path) -> io::Result<Mount> {
-    let table = fs::read_to_string(layout.at("proc/self/mountinfo"))?;
-    find(&table, path)
+pub fn mount_containing(layout: &Layout, path: &Path) -> io::Result<Mount> {
+    let table = fs::read_to_string(layout.system_path("proc/self/mountinfo"))?;
+    find_in_table(&table, path)
         .ok_or_else(|| io::Error::other(format!("nothing is mounted at {}", path.display())))
 }
 
 /// Parses the text of a mount table. Of several mounts at one mount point, the last is the visible
 /// one.
-pub fn all(table: &str) -> impl DoubleEndedIterator<Item = Mount> {
+pub fn parse_table(table: &str) -> impl DoubleEndedIterator<Item = Mount> {
     table.lines().filter_map(Mount::parse)
 }
 
-fn find(table: &str, path: &Path) -> Option<Mount> {
+fn find_in_table(table: &str, path: &Path) -> Option<Mount> {
     // `max_by_key` returns the last of several mounts at one mount point, which is the visible one.
-    all(table)
-        .filter(|mount| path.starts_with(&mount.place))
-        .max_by_key(|mount| mount.place.components().count())
+    parse_table(table)
+        .filter(|mount| path.starts_with(&mount.mount_point))
+        .max_by_key(|mount| mount.mount_point.components().count())
 }
 
 impl Mount {
@@ -71,35 +71,37 @@ impl Mount {
         let (mut front, mut back) = (front.split(' ').skip(2), back.split(' '));
         Some(Self {
             device: front.next()?.to_owned(),
-            root: unescaped(front.next()?),
-            place: unescaped(front.next()?),
-            kind: back.next()?.to_owned(),
-            source: unescaped(back.next()?),
+            root: unescape_path(front.next()?),
+            mount_point: unescape_path(front.next()?),
+            fs_type: back.next()?.to_owned(),
+            source: unescape_path(back.next()?),
             options: back.next()?.to_owned(),
         })
     }
 
     /// Converts a path under this mount into a path relative to the root of its file system.
     #[must_use]
-    pub fn inside(&self, path: &Path) -> Option<PathBuf> {
-        Some(self.root.join(path.strip_prefix(&self.place).ok()?))
+    pub fn path_in_file_system(&self, path: &Path) -> Option<PathBuf> {
+        Some(self.root.join(path.strip_prefix(&self.mount_point).ok()?))
     }
 
     /// Returns a udev property of the mounted device, such as `ID_FS_UUID`.
     #[must_use]
-    pub fn property(&self, layout: &Layout, name: &str) -> Option<String> {
-        let data = layout.at("run/udev/data").join(format!("b{}", self.number(layout)?));
+    pub fn udev_property(&self, layout: &Layout, name: &str) -> Option<String> {
+        let data = layout
+            .system_path("run/udev/data")
+            .join(format!("b{}", self.block_device_number(layout)?));
         let text = fs::read_to_string(data).ok()?;
         let prefix = format!("E:{name}=");
         text.lines().find_map(|line| line.strip_prefix(&prefix)).map(str::to_owned)
     }
 
     /// Returns the `major:minor` number of the block device behind this mount.
-    fn number(&self, layout: &Layout) -> Option<String> {
+    fn block_device_number(&self, layout: &Layout) -> Option<String> {
         if !self.device.starts_with("0:") {
             return Some(self.device.clone());
         }
-        let (devices, name) = (layout.at("sys/class/block"), self.source.file_name()?);
+        let (devices, name) = (layout.system_path("sys/class/block"), self.source.file_name()?);
         let read = |path: PathBuf| Some(fs::read_to_string(path).ok()?.trim().to_owned());
         read(devices.join(name).join("dev")).or_else(|| {
             let all = fs::read_dir(&devices).ok()?.filter_map(Result::ok);
@@ -112,7 +114,7 @@ impl Mount {
 /// Decodes a path from the mount table, where spaces and similar characters are octal escapes such
 /// as `\040`.
 #[must_use]
-pub fn unescaped(text: &str) -> PathBuf {
+pub fn unescape_path(text: &str) -> PathBuf {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
@@ -133,7 +135,7 @@ pub fn unescaped(text: &str) -> PathBuf {
 mod tests {
     use super::*;
 
-    const TABLE: &str = "\
+    const MOUNTINFO: &str = "\
 30 22 0:39 /@ / rw,relatime shared:1 - btrfs /dev/mapper/vg-root rw,subvolid=256,subvol=/@
 31 30 8:2 / /boot rw - ext4 /dev/sda2 rw
 32 31 8:9 /a\\040b /boot/efi rw - vfat /dev/sdb9 rw
@@ -141,19 +143,19 @@ mod tests {
 ";
 
     #[test]
-    fn the_mount_that_is_seen_holds_a_path() {
-        let place = |path: &str| find(TABLE, Path::new(path)).unwrap();
-        assert_eq!(place("/boot/vmlinuz").device, "8:2");
-        assert_eq!((&*place("/").kind, &*place("/boot").kind), ("btrfs", "ext4"));
-        assert_eq!(place("/boot/efi/x").device, "8:1");
-        assert_eq!(place("/bootstrap").device, "0:39");
-        let inside = place("/bootstrap").inside(Path::new("/usr/x")).unwrap();
+    fn path_resolves_to_the_topmost_mount() {
+        let mount_of = |path: &str| find_in_table(MOUNTINFO, Path::new(path)).unwrap();
+        assert_eq!(mount_of("/boot/vmlinuz").device, "8:2");
+        assert_eq!((&*mount_of("/").fs_type, &*mount_of("/boot").fs_type), ("btrfs", "ext4"));
+        assert_eq!(mount_of("/boot/efi/x").device, "8:1");
+        assert_eq!(mount_of("/bootstrap").device, "0:39");
+        let inside = mount_of("/bootstrap").path_in_file_system(Path::new("/usr/x")).unwrap();
         assert_eq!(inside, Path::new("/@/usr/x"));
-        assert_eq!(find("", Path::new("/")), None);
+        assert_eq!(find_in_table("", Path::new("/")), None);
     }
 
     #[test]
-    fn what_udev_knows_is_found_by_the_number_of_the_device() {
+    fn udev_properties_are_found_by_device_number() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::rooted(dir.path(), dir.path(), &dir.path().join("apt.conf"));
         let write = |path: &str, text: &str| {
@@ -161,18 +163,19 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
-        write("proc/self/mountinfo", TABLE);
+        write("proc/self/mountinfo", MOUNTINFO);
         write("run/udev/data/b8:2", "S:x\nE:ID_FS_UUID=boot\n");
         write("run/udev/data/b253:0", "E:ID_FS_UUID=root\n");
         write("run/udev/data/b8:3", "E:ID_FS_UUID=other\n");
         write("sys/class/block/dm-0/dm/name", "vg-root\n");
         write("sys/class/block/dm-0/dev", "253:0\n");
-        let uuid =
-            |path: &str| holding(&layout, Path::new(path)).unwrap().property(&layout, "ID_FS_UUID");
+        let uuid = |path: &str| {
+            mount_containing(&layout, Path::new(path)).unwrap().udev_property(&layout, "ID_FS_UUID")
+        };
         assert_eq!(uuid("/boot/x").as_deref(), Some("boot"));
         assert_eq!(uuid("/x").as_deref(), Some("root"));
         assert_eq!(uuid("/boot/efi/x"), None);
-        write("proc/self/mountinfo", &TABLE.replace("/dev/mapper/vg-root", "/dev/sda3"));
+        write("proc/self/mountinfo", &MOUNTINFO.replace("/dev/mapper/vg-root", "/dev/sda3"));
         write("sys/class/block/sda3/dev", "8:3\n");
         assert_eq!(uuid("/x").as_deref(), Some("other"));
     }

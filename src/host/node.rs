@@ -10,7 +10,7 @@ use std::{
 };
 
 use hmac::{Hmac, KeyInit, Mac};
-use lockkeeper_core::{cycle::identity::Fingerprint, digest::hex, fleet::record::Versions};
+use lockkeeper_core::{cycle::identity::Fingerprint, digest::hex, fleet::record::SoftwareVersions};
 use sha2::Sha256;
 
 use super::hardware;
@@ -18,13 +18,13 @@ use crate::boot;
 
 /// lockkeeper's application id, generated once with `systemd-id128 new`. Every node id is derived
 /// from it, so it must never change.
-const APPLICATION: [u8; 16] = [
+const APPLICATION_ID: [u8; 16] = [
     0x15, 0x26, 0xf2, 0xec, 0x29, 0xf3, 0x4a, 0x0e, 0x90, 0xc2, 0xc5, 0x98, 0xf6, 0x0b, 0xc7, 0x5c,
 ];
 
 /// Zincati's application id. FleetLock servers identify a machine by the id derived from it.
 /// Poseidon's server, for example, uses it to find the Kubernetes node to drain and uncordon.
-const ZINCATI: [u8; 16] = [
+const ZINCATI_APPLICATION_ID: [u8; 16] = [
     0xde, 0x35, 0x10, 0x6b, 0x6e, 0xc2, 0x46, 0x88, 0xb6, 0x3a, 0xfd, 0xda, 0xa1, 0x56, 0x67, 0x9b,
 ];
 
@@ -33,80 +33,76 @@ const ZINCATI: [u8; 16] = [
 pub enum NodeError {
     /// A system file could not be read.
     #[error("cannot read {path}")]
-    Read {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// `/etc/machine-id` has not been set.
     #[error("{path} does not hold a machine id (32 hex digits); run systemd-machine-id-setup")]
-    NoMachineId {
-        path: PathBuf,
-    },
+    NoMachineId { path: PathBuf },
 }
 
-fn read(path: &Path) -> Result<String, NodeError> {
+fn read_system_file(path: &Path) -> Result<String, NodeError> {
     fs::read_to_string(path).map_err(|source| NodeError::Read { path: path.to_owned(), source })
 }
 
 /// Returns this node's id: 32 hex digits that are stable across boots and unique per machine id.
 /// The machine id cannot be recovered from it.
 pub fn id() -> Result<String, NodeError> {
-    machine_id().map(|machine| app_specific(machine, APPLICATION))
+    machine_id().map(|machine| derive_app_specific_id(machine, APPLICATION_ID))
 }
 
 /// Returns the id that Zincati would use on this node.
 pub fn zincati_id() -> Result<String, NodeError> {
-    machine_id().map(|machine| app_specific(machine, ZINCATI))
+    machine_id().map(|machine| derive_app_specific_id(machine, ZINCATI_APPLICATION_ID))
 }
 
 fn machine_id() -> Result<[u8; 16], NodeError> {
     let path = Path::new("/etc/machine-id");
-    parse_id(read(path)?.trim()).ok_or_else(|| NodeError::NoMachineId { path: path.to_owned() })
+    parse_machine_id(read_system_file(path)?.trim())
+        .ok_or_else(|| NodeError::NoMachineId { path: path.to_owned() })
 }
 
 /// Derives the node id from a machine id. Returns `None` if `machine` is not a valid machine id.
 #[must_use]
-pub fn id_of(machine: &str) -> Option<String> {
-    parse_id(machine).map(|machine| app_specific(machine, APPLICATION))
+pub fn id_from_machine_id(machine: &str) -> Option<String> {
+    parse_machine_id(machine).map(|machine| derive_app_specific_id(machine, APPLICATION_ID))
 }
 
 /// Returns this machine's cloud instance id, as recorded by cloud-init.
 #[must_use]
-pub fn instance() -> Option<String> {
+pub fn cloud_instance_id() -> Option<String> {
     let text = fs::read_to_string("/var/lib/cloud/data/instance-id").ok()?;
-    Some(text.trim()).filter(|id| is_plain(id)).map(str::to_owned)
+    Some(text.trim()).filter(|id| is_shell_safe_name(id)).map(str::to_owned)
 }
 
 /// Returns whether `word` looks like an id or host name, with no characters that are special to a
 /// shell.
 #[must_use]
-pub fn is_plain(word: &str) -> bool {
+pub fn is_shell_safe_name(word: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     (1..=253).contains(&word.len()) && word.bytes().all(plain) && !word.starts_with('-')
 }
 
 /// Returns the kernel's host name.
-pub fn name() -> Result<String, NodeError> {
-    Ok(read(Path::new("/proc/sys/kernel/hostname"))?.trim().to_owned())
+pub fn host_name() -> Result<String, NodeError> {
+    Ok(read_system_file(Path::new("/proc/sys/kernel/hostname"))?.trim().to_owned())
 }
 
 /// Returns the properties that distinguish this machine from its clones.
 pub fn fingerprint() -> Result<Fingerprint, NodeError> {
-    let container = boot::container();
+    let container = boot::container_type();
     Ok(Fingerprint {
         node: id()?,
         hardware: hardware::mac_addresses(Path::new("/sys/class/net"), container.as_deref()),
-        name: name()?,
+        name: host_name()?,
         addresses: addresses().unwrap_or_default().iter().map(IpAddr::to_string).collect(),
     })
 }
 
 /// Returns the versions of the agent, the operating system and the running kernel.
 #[must_use]
-pub fn versions() -> Versions {
+pub fn versions() -> SoftwareVersions {
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let system = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-    Versions {
+    SoftwareVersions {
         agent: env!("CARGO_PKG_VERSION").to_owned(),
         system: system.unwrap_or("Linux").trim_matches(['"', '\'']).to_owned(),
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
@@ -122,10 +118,10 @@ pub fn user_id(name: &str) -> Option<u32> {
 /// Returns the uid and primary gid of a local user.
 #[must_use]
 pub fn user_and_group(name: &str) -> Option<(u32, u32)> {
-    ids_in(&fs::read_to_string("/etc/passwd").unwrap_or_default(), name)
+    ids_from_passwd(&fs::read_to_string("/etc/passwd").unwrap_or_default(), name)
 }
 
-fn ids_in(passwd: &str, name: &str) -> Option<(u32, u32)> {
+fn ids_from_passwd(passwd: &str, name: &str) -> Option<(u32, u32)> {
     let mut rows = passwd.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let row = rows.find(|row| row.first() == Some(&name))?;
     Some((row.get(2)?.parse().ok()?, row.get(3)?.parse().ok()?))
@@ -134,10 +130,10 @@ fn ids_in(passwd: &str, name: &str) -> Option<(u32, u32)> {
 /// Returns the name of a local user, or `None` if the uid is not in `/etc/passwd`.
 #[must_use]
 pub fn user_name(id: u32) -> Option<String> {
-    user_name_in(&fs::read_to_string("/etc/passwd").unwrap_or_default(), id)
+    user_name_from_passwd(&fs::read_to_string("/etc/passwd").unwrap_or_default(), id)
 }
 
-fn user_name_in(passwd: &str, id: u32) -> Option<String> {
+fn user_name_from_passwd(passwd: &str, id: u32) -> Option<String> {
     let mut rows = passwd.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let id = id.to_string();
     rows.find(|row| row.get(2) == Some(&id.as_str())).map(|row| row[0].to_owned())
@@ -155,14 +151,14 @@ pub fn nonce() -> Result<String, NodeError> {
 
 /// Returns the node's IP addresses, IPv4 first, without loopback and link-local addresses.
 pub fn addresses() -> Result<Vec<IpAddr>, NodeError> {
-    let v4 = local_v4(&read(Path::new("/proc/net/fib_trie"))?);
+    let v4 = parse_local_ipv4(&read_system_file(Path::new("/proc/net/fib_trie"))?);
     // The file is absent when IPv6 is switched off.
-    let v6 = fs::read_to_string("/proc/net/if_inet6").map(|text| global_v6(&text));
+    let v6 = fs::read_to_string("/proc/net/if_inet6").map(|text| parse_global_ipv6(&text));
     let v6 = v6.unwrap_or_default();
     Ok(v4.into_iter().map(IpAddr::V4).chain(v6.into_iter().map(IpAddr::V6)).collect())
 }
 
-fn parse_id(text: &str) -> Option<[u8; 16]> {
+fn parse_machine_id(text: &str) -> Option<[u8; 16]> {
     if text.len() != 32 || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
@@ -171,7 +167,7 @@ fn parse_id(text: &str) -> Option<[u8; 16]> {
 
 /// Implements `sd_id128_get_machine_app_specific(3)`: the HMAC-SHA256 of the application id, keyed
 /// by the machine id, truncated to 128 bits and marked as a random (version 4) UUID.
-fn app_specific(machine: [u8; 16], application: [u8; 16]) -> String {
+fn derive_app_specific_id(machine: [u8; 16], application: [u8; 16]) -> String {
     // HMAC accepts keys of any length, so this cannot fail.
     let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(&machine) else { return String::new() };
     mac.update(&application);
@@ -183,7 +179,7 @@ fn app_specific(machine: [u8; 16], application: [u8; 16]) -> String {
 }
 
 /// Returns the addresses that `/proc/net/fib_trie` marks as `/32 host LOCAL`.
-fn local_v4(fib_trie: &str) -> BTreeSet<Ipv4Addr> {
+fn parse_local_ipv4(fib_trie: &str) -> BTreeSet<Ipv4Addr> {
     let mut last = None;
     let mut found = BTreeSet::new();
     for line in fib_trie.lines().map(str::trim) {
@@ -197,7 +193,7 @@ fn local_v4(fib_trie: &str) -> BTreeSet<Ipv4Addr> {
 }
 
 /// Returns the addresses with global scope (`00`) in `/proc/net/if_inet6`.
-fn global_v6(if_inet6: &str) -> BTreeSet<Ipv6Addr> {
+fn parse_global_ipv6(if_inet6: &str) -> BTreeSet<Ipv6Addr> {
     let parse = |line: &str| {
         let mut columns = line.split_whitespace();
         let address = u128::from_str_radix(columns.next()?, 16).ok()?;
@@ -212,10 +208,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_ids_are_what_systemd_derives_from_the_same_machine_id() {
-        let applications = [(id(), hex(&APPLICATION)), (zincati_id(), hex(&ZINCATI))];
+    async fn node_ids_match_systemd_id128() {
+        let applications =
+            [(id(), hex(&APPLICATION_ID)), (zincati_id(), hex(&ZINCATI_APPLICATION_ID))];
         for (ours, application) in applications {
-            let theirs = crate::command::Command::new("systemd-id128")
+            let theirs = crate::command::HostCommand::new("systemd-id128")
                 .args(["machine-id", "--app-specific"])
                 .arg(application)
                 .output()
@@ -226,23 +223,26 @@ mod tests {
     }
 
     #[test]
-    fn the_agents_user_is_found_by_its_name_only() {
+    fn passwd_lookup_needs_an_exact_match() {
         let passwd = "root:x:0:0::/root:/bin/sh\nnotlockkeeper:x:7:7:::\nlockkeeper:x:998:998:::\n";
-        assert_eq!(ids_in(passwd, "lockkeeper"), Some((998, 998)));
-        assert_eq!(ids_in("lockkeeper2:x:5:5\nx:lockkeeper:6:6\n", "lockkeeper"), None);
-        assert_eq!(ids_in("lockkeeper:x:many:1\n", "lockkeeper"), None);
-        assert_eq!(user_name_in(passwd, 998).as_deref(), Some("lockkeeper"));
-        assert_eq!(user_name_in(passwd, 99), None);
+        assert_eq!(ids_from_passwd(passwd, "lockkeeper"), Some((998, 998)));
+        assert_eq!(ids_from_passwd("lockkeeper2:x:5:5\nx:lockkeeper:6:6\n", "lockkeeper"), None);
+        assert_eq!(ids_from_passwd("lockkeeper:x:many:1\n", "lockkeeper"), None);
+        assert_eq!(user_name_from_passwd(passwd, 998).as_deref(), Some("lockkeeper"));
+        assert_eq!(user_name_from_passwd(passwd, 99), None);
     }
 
     #[test]
-    fn the_id_is_the_known_one_for_a_known_machine() {
-        let machine = parse_id("00112233445566778899aabbccddeeff").unwrap();
-        assert_eq!(app_specific(machine, APPLICATION), "60f08ebe92944fd09e8eda652fec3d5a");
+    fn node_id_is_stable_for_a_fixed_machine_id() {
+        let machine = parse_machine_id("00112233445566778899aabbccddeeff").unwrap();
+        assert_eq!(
+            derive_app_specific_id(machine, APPLICATION_ID),
+            "60f08ebe92944fd09e8eda652fec3d5a"
+        );
     }
 
     #[test]
-    fn an_unset_machine_id_is_no_id() {
+    fn unset_or_malformed_machine_id_is_rejected() {
         for text in [
             "",
             "uninitialized",
@@ -250,7 +250,7 @@ mod tests {
             "0011",
             "+0112233445566778899aabbccddeeff",
         ] {
-            assert_eq!(parse_id(text), None, "{text}");
+            assert_eq!(parse_machine_id(text), None, "{text}");
         }
     }
 
@@ -261,7 +261,10 @@ mod tests {
             |-- 192.0.2.2\n              /32 host LOCAL\n        |-- 192.0.2.255\n           \
             /32 link BROADCAST\nLocal:\n        |-- 127.0.0.1\n           /32 host LOCAL\n        \
             |-- 192.0.2.2\n           /32 host LOCAL\n        |-- 169.254.3.4\n           /32 host LOCAL\n";
-        assert_eq!(local_v4(text).into_iter().collect::<Vec<_>>(), [Ipv4Addr::new(192, 0, 2, 2)]);
+        assert_eq!(
+            parse_local_ipv4(text).into_iter().collect::<Vec<_>>(),
+            [Ipv4Addr::new(192, 0, 2, 2)]
+        );
     }
 
     #[test]
@@ -270,7 +273,7 @@ mod tests {
                     00000000000000000000000000000001 01 80 10 80       lo\n\
                     fe8000000000000000fc00fffe000001 04 40 20 80     eth0\n";
         let expected: Ipv6Addr = "2001:db8::2".parse().unwrap();
-        assert_eq!(global_v6(text).into_iter().collect::<Vec<_>>(), [expected]);
+        assert_eq!(parse_global_ipv6(text).into_iter().collect::<Vec<_>>(), [expected]);
     }
 
     #[test]

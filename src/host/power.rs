@@ -9,13 +9,13 @@ use std::{
 use lockkeeper_core::workloads::health::Evidence;
 
 /// The sysfs directory that lists the machine's power supplies.
-pub const SUPPLIES: &str = "/sys/class/power_supply";
+pub const POWER_SUPPLY_DIR: &str = "/sys/class/power_supply";
 
 /// Returns *yes* if no external power supply is online and one of the machine's batteries is
-/// discharging. Batteries of peripherals such as mice (`scope` is `Device`) do not count.
+/// discharging. Batteries of peripherals such as mice (`scope` is `UnsupportedDevice`) do not count.
 #[must_use]
-pub fn on_battery(supplies: &Path) -> Evidence {
-    match discharging(supplies) {
+pub fn check_on_battery(supplies: &Path) -> Evidence {
+    match find_discharging_battery(supplies) {
         Ok(Some(name)) => Evidence::Yes { reasons: vec![format!("{name} is discharging")] },
         Ok(None) => Evidence::No,
         Err(error) => Evidence::Unknown { why: format!("{}: {error}", supplies.display()) },
@@ -23,18 +23,18 @@ pub fn on_battery(supplies: &Path) -> Evidence {
 }
 
 /// Returns the name of the discharging battery, if the machine is running on battery.
-fn discharging(supplies: &Path) -> io::Result<Option<String>> {
+fn find_discharging_battery(supplies: &Path) -> io::Result<Option<String>> {
     let mut found = None;
-    for supply in list(supplies)? {
-        let says = |name: &str| attribute(&supply.join(name));
-        if says("scope")?.as_deref() == Some("Device") {
+    for supply in list_supplies(supplies)? {
+        let read = |name: &str| read_attribute(&supply.join(name));
+        if read("scope")?.as_deref() == Some("Device") {
             continue;
         }
-        let is_battery = matches!(says("type")?.as_deref(), Some("Battery" | "UPS"));
-        if is_battery && says("status")?.as_deref() == Some("Discharging") {
+        let is_battery = matches!(read("type")?.as_deref(), Some("Battery" | "UPS"));
+        if is_battery && read("status")?.as_deref() == Some("Discharging") {
             let name = supply.file_name().unwrap_or_default().to_string_lossy();
             found.get_or_insert(name.into_owned());
-        } else if !is_battery && says("online")?.is_some_and(|online| online != "0") {
+        } else if !is_battery && read("online")?.is_some_and(|online| online != "0") {
             return Ok(None);
         }
     }
@@ -42,7 +42,7 @@ fn discharging(supplies: &Path) -> io::Result<Option<String>> {
 }
 
 /// Returns the directory of each power supply, sorted by name.
-fn list(supplies: &Path) -> io::Result<Vec<PathBuf>> {
+fn list_supplies(supplies: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(supplies) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -55,7 +55,7 @@ fn list(supplies: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Reads a sysfs attribute. Returns `None` if it does not exist, or the power supply has just been
 /// removed.
-fn attribute(path: &Path) -> io::Result<Option<String>> {
+fn read_attribute(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.trim_end().to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -69,45 +69,50 @@ fn attribute(path: &Path) -> io::Result<Option<String>> {
 mod tests {
     use super::*;
 
-    fn seen(files: &[(&str, &str)]) -> Evidence {
+    fn check_with_files(files: &[(&str, &str)]) -> Evidence {
         let dir = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = dir.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, format!("{text}\n")).unwrap();
         }
-        on_battery(dir.path())
+        check_on_battery(dir.path())
     }
 
     #[test]
     fn a_machine_runs_on_battery_when_one_discharges_and_nothing_is_plugged_in() {
         let battery = [("BAT0/type", "Battery"), ("BAT0/status", "Discharging")];
         let yes = Evidence::Yes { reasons: vec!["BAT0 is discharging".to_owned()] };
-        assert_eq!(seen(&battery), yes);
-        let with = |more: &[(&'static str, &'static str)]| seen(&[&battery[..], more].concat());
+        assert_eq!(check_with_files(&battery), yes);
+        let with = |more: &[(&'static str, &'static str)]| {
+            check_with_files(&[&battery[..], more].concat())
+        };
         assert_eq!(with(&[("AC/type", "Mains"), ("AC/online", "0")]), yes);
         assert_eq!(with(&[("AC/type", "Mains"), ("AC/online", "1")]), Evidence::No);
         assert_eq!(with(&[("ucsi/type", "USB"), ("ucsi/online", "1")]), Evidence::No);
         let ups = [("ups/type", "UPS"), ("ups/status", "Discharging")];
-        assert!(matches!(seen(&ups), Evidence::Yes { .. }));
+        assert!(matches!(check_with_files(&ups), Evidence::Yes { .. }));
     }
 
     #[test]
     fn a_machine_without_a_battery_of_its_own_runs_on_mains() {
-        assert_eq!(on_battery(Path::new("/nowhere/power_supply")), Evidence::No);
-        assert_eq!(seen(&[]), Evidence::No);
-        assert_eq!(seen(&[("AC/type", "Mains"), ("AC/online", "0")]), Evidence::No);
+        assert_eq!(check_on_battery(Path::new("/nowhere/power_supply")), Evidence::No);
+        assert_eq!(check_with_files(&[]), Evidence::No);
+        assert_eq!(check_with_files(&[("AC/type", "Mains"), ("AC/online", "0")]), Evidence::No);
         let mouse =
             [("hid/type", "Battery"), ("hid/status", "Discharging"), ("hid/scope", "Device")];
-        assert_eq!(seen(&mouse), Evidence::No);
+        assert_eq!(check_with_files(&mouse), Evidence::No);
         for status in ["Charging", "Full", "Not charging", "Unknown"] {
-            assert_eq!(seen(&[("BAT0/type", "Battery"), ("BAT0/status", status)]), Evidence::No);
+            assert_eq!(
+                check_with_files(&[("BAT0/type", "Battery"), ("BAT0/status", status)]),
+                Evidence::No
+            );
         }
     }
 
     #[test]
-    fn what_cannot_be_read_is_not_known() {
+    fn unreadable_supply_directory_gives_unknown() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        assert!(matches!(on_battery(file.path()), Evidence::Unknown { .. }));
+        assert!(matches!(check_on_battery(file.path()), Evidence::Unknown { .. }));
     }
 }

@@ -9,25 +9,27 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::workloads::{work::Process, wrapped};
+use lockkeeper_core::workloads::{engine_commands, running_jobs::DeploymentProcess};
 
-use super::accounts::Credentials;
+use super::accounts::UnixCredentials;
 use crate::boot;
 
 /// The clock ticks per second in which `/proc` reports times. It is 100 on every architecture
 /// except Alpha and Itanium.
-const HERTZ: u64 = 100;
+const USER_HZ: u64 = 100;
 
 /// At most this many bytes of a process's command line are read.
 const MAX_COMMAND_BYTES: u64 = 64 << 10;
 
 /// Returns the running Compose commands that change containers, if `trusted` accepts their owner.
-pub fn deployments(trusted: impl Fn(&Credentials) -> bool) -> io::Result<Vec<Process>> {
+pub fn find_deployments(
+    trusted: impl Fn(&UnixCredentials) -> bool,
+) -> io::Result<Vec<DeploymentProcess>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
-        let folder = entry?.path();
+        let proc_dir = entry?.path();
         let mut command = Vec::new();
-        let read = File::open(folder.join("cmdline"))
+        let read = File::open(proc_dir.join("cmdline"))
             .and_then(|file| file.take(MAX_COMMAND_BYTES).read_to_end(&mut command));
         if read.is_err() {
             continue;
@@ -37,11 +39,11 @@ pub fn deployments(trusted: impl Fn(&Credentials) -> bool) -> io::Result<Vec<Pro
             .filter(|word| !word.is_empty())
             .map(|word| String::from_utf8_lossy(word).into_owned())
             .collect();
-        if wrapped::deploys(&command)
-            && Credentials::of_process(&folder).is_some_and(|user| trusted(&user))
-            && let Some(started) = started(&folder)?
+        if engine_commands::is_compose_deployment(&command)
+            && UnixCredentials::from_process(&proc_dir).is_some_and(|user| trusted(&user))
+            && let Some(started) = start_time(&proc_dir)?
         {
-            found.push(Process { command, started });
+            found.push(DeploymentProcess { command, started });
         }
     }
     Ok(found)
@@ -65,21 +67,22 @@ pub fn is_flocked_by_root(file: &File) -> io::Result<bool> {
     };
     let mut processes = fs::read_dir("/proc")?.flatten().map(|entry| entry.path());
     Ok(processes.any(|process| {
-        Credentials::of_process(&process).is_some_and(|user| user.uid == 0) && holds_lock(&process)
+        UnixCredentials::from_process(&process).is_some_and(|user| user.uid == 0)
+            && holds_lock(&process)
     }))
 }
 
-fn started(folder: &Path) -> io::Result<Option<Timestamp>> {
-    let Ok(text) = fs::read_to_string(folder.join("stat")) else { return Ok(None) };
-    let Some(ticks) = ticks(&text) else { return Ok(None) };
-    let after = SignedDuration::from_secs(i64::try_from(ticks / HERTZ).unwrap_or(i64::MAX));
-    let kernel = Timestamp::from_second(boot::kernel_started()?).map_err(io::Error::other)?;
+fn start_time(proc_dir: &Path) -> io::Result<Option<Timestamp>> {
+    let Ok(text) = fs::read_to_string(proc_dir.join("stat")) else { return Ok(None) };
+    let Some(ticks) = parse_start_ticks(&text) else { return Ok(None) };
+    let after = SignedDuration::from_secs(i64::try_from(ticks / USER_HZ).unwrap_or(i64::MAX));
+    let kernel = Timestamp::from_second(boot::kernel_boot_time()?).map_err(io::Error::other)?;
     Ok(kernel.checked_add(after).ok())
 }
 
 /// Returns a process's start time in ticks since boot, which is field 22 of `/proc/PID/stat`. Field
 /// 2, the command name, may contain spaces.
-fn ticks(stat: &str) -> Option<u64> {
+fn parse_start_ticks(stat: &str) -> Option<u64> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
 }
 
@@ -91,9 +94,9 @@ mod tests {
     #[test]
     fn the_start_of_a_process_is_found_whatever_its_name() {
         let stat = "77 (a b) c) S 1 77 77 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 4242 9 9";
-        assert_eq!(ticks(stat), Some(4242));
-        assert_eq!(ticks("77 (short) S 1"), None);
-        let own = started(Path::new("/proc/self")).unwrap().unwrap();
+        assert_eq!(parse_start_ticks(stat), Some(4242));
+        assert_eq!(parse_start_ticks("77 (short) S 1"), None);
+        let own = start_time(Path::new("/proc/self")).unwrap().unwrap();
         let age = clock::wall().duration_since(own);
         assert!(
             age > -SignedDuration::from_secs(2) && age < SignedDuration::from_hours(1),

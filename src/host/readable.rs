@@ -5,21 +5,21 @@ use std::{fs, os::unix::fs::MetadataExt, path::Path};
 /// Returns a `chmod` command if the mode of `file`, or of a parent directory, prevents a user from
 /// reading it. `ids` are the user's uid and gid, if known.
 #[must_use]
-pub fn cure(file: &Path, ids: Option<(u32, u32)>) -> Option<String> {
-    let lacks = |path: &Path, bit: u32| {
+pub fn suggest_chmod(file: &Path, ids: Option<(u32, u32)>) -> Option<String> {
+    let lacks_permission = |path: &Path, bit: u32| {
         fs::metadata(path).is_ok_and(|meta| {
             let mode = meta.mode();
-            let is_his = ids.is_some_and(|(user, group)| {
+            let is_granted = ids.is_some_and(|(user, group)| {
                 (meta.uid() == user && mode & (bit << 6) != 0)
                     || (meta.gid() == group && mode & (bit << 3) != 0)
             });
-            !is_his && mode & bit == 0
+            !is_granted && mode & bit == 0
         })
     };
-    let folder = file.ancestors().skip(1).filter(|folder| lacks(folder, 0o1)).last();
-    let (path, mode) = match folder {
-        Some(folder) => (folder, 755),
-        None if lacks(file, 0o4) => (file, 644),
+    let blocking_dir = file.ancestors().skip(1).filter(|dir| lacks_permission(dir, 0o1)).last();
+    let (path, mode) = match blocking_dir {
+        Some(dir) => (dir, 755),
+        None if lacks_permission(file, 0o4) => (file, 644),
         None => return None,
     };
     Some(format!("chmod {mode} {}", path.display()))

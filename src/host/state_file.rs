@@ -19,23 +19,22 @@ use serde::{Serialize, de::DeserializeOwned};
 #[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
     /// A file system operation failed.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {action} {path}")]
     Io {
         /// The operation that failed: `write`, `read` or `remove`.
-        what: &'static str,
+        action: &'static str,
         path: PathBuf,
         source: io::Error,
     },
     /// The file is not valid JSON of the expected shape.
     #[error("{path} is damaged")]
-    Damaged {
-        path: PathBuf,
-        source: serde_json::Error,
-    },
+    Damaged { path: PathBuf, source: serde_json::Error },
     /// A newer lockkeeper wrote the file. It is rejected, because guessing at its meaning could
     /// lose data.
-    #[error("{path} has schema {found}, but this version of lockkeeper only reads schemas up to {newest}")]
-    Newer {
+    #[error(
+        "{path} has schema {found}, but this version of lockkeeper only reads schemas up to {newest}"
+    )]
+    NewerSchema {
         path: PathBuf,
         /// The schema version in the file.
         found: u64,
@@ -44,8 +43,8 @@ pub enum StateFileError {
     },
 }
 
-fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StateFileError {
-    move |source| StateFileError::Io { what, path: path.to_owned(), source }
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StateFileError {
+    move |source| StateFileError::Io { action, path: path.to_owned(), source }
 }
 
 /// Writes `document` atomically and durably. Once this returns, the document survives a power cut.
@@ -56,7 +55,7 @@ pub fn write<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileErr
     let mut text = serde_json::to_vec_pretty(document)
         .map_err(|source| StateFileError::Damaged { path: path.to_owned(), source })?;
     text.push(b'\n');
-    replace(path, &text, 0o640).map_err(io("write", path))
+    replace(path, &text, 0o640).map_err(io_error("write", path))
 }
 
 /// Writes a document that changes often and must stay writable on a full disk. Each version
@@ -65,25 +64,26 @@ pub fn write_in_place<T: Serialize>(path: &Path, document: &T) -> Result<(), Sta
     let mut text = serde_json::to_vec_pretty(document)
         .map_err(|source| StateFileError::Damaged { path: path.to_owned(), source })?;
     text.push(b'\n');
-    exchange(path, text).map_err(io("write", path))
+    write_spare_and_swap(path, text).map_err(io_error("write", path))
 }
 
 /// A spare file is padded to twice the document's size, and at least to this size, so that the
 /// document can grow.
-const ROOM: usize = 16 << 10;
+const MIN_PADDED_BYTES: usize = 16 << 10;
 
-fn exchange(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
+fn write_spare_and_swap(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".spare");
     let spare = path.with_file_name(name);
     let mut file =
         File::options().write(true).create(true).truncate(false).mode(0o640).open(&spare)?;
-    let had = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+    let allocated = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     // Pad with spaces, which JSON ignores. Truncating the file would give up its allocated blocks.
-    let wanted = if text.len() <= had { had } else { (text.len() * 2).max(ROOM) };
-    text.resize(wanted, b' ');
+    let padded_len =
+        if text.len() <= allocated { allocated } else { (text.len() * 2).max(MIN_PADDED_BYTES) };
+    text.resize(padded_len, b' ');
     if let Err(error) = file.write_all(&text) {
-        if had == 0 {
+        if allocated == 0 {
             fs::remove_file(&spare)?;
         }
         return Err(error);
@@ -98,30 +98,30 @@ fn exchange(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
 }
 
 /// Reserves some disk space in `dir`, which [`write`] releases when the disk is full.
-pub fn reserve(folder: &Path) {
-    let path = folder.join(RESERVE);
+pub fn reserve_space(dir: &Path) {
+    let path = dir.join(RESERVE_FILE);
     if path.exists() {
         return;
     }
     let made = File::create(&path).and_then(|file| {
-        rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, RESERVED)?;
+        rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES)?;
         file.sync_all()
     });
     if let Err(error) = made {
         let _ = fs::remove_file(&path);
-        tracing::debug!("cannot reserve disk space in {}: {error}", folder.display());
+        tracing::debug!("cannot reserve disk space in {}: {error}", dir.display());
     }
 }
 
-const RESERVE: &str = ".reserve";
-const RESERVED: u64 = 128 << 10;
+const RESERVE_FILE: &str = ".reserve";
+const RESERVE_BYTES: u64 = 128 << 10;
 
 /// Releases the disk space reserved in the directory of `path`, or in a nearby parent. Returns
 /// whether there was any.
 #[must_use]
-pub fn give_way(path: &Path) -> bool {
-    let folders = path.ancestors().skip(1).take(4);
-    folders.map(|folder| folder.join(RESERVE)).any(|reserve| fs::remove_file(reserve).is_ok())
+pub fn release_reserve(path: &Path) -> bool {
+    let dirs = path.ancestors().skip(1).take(4);
+    dirs.map(|dir| dir.join(RESERVE_FILE)).any(|reserve| fs::remove_file(reserve).is_ok())
 }
 
 /// Returns whether the error means that the disk is full, over quota or read-only.
@@ -135,7 +135,7 @@ impl StateFileError {
     /// Returns whether a write failed because the disk is full, over quota or read-only.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        matches!(self, Self::Io { what: "write", source, .. } if is_full(source))
+        matches!(self, Self::Io { action: "write", source, .. } if is_full(source))
     }
 }
 
@@ -145,12 +145,16 @@ pub fn read<T: DeserializeOwned>(path: &Path, newest: u32) -> Result<Option<T>, 
     let text = match fs::read(path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(io("read", path)(error)),
+        Err(error) => return Err(io_error("read", path)(error)),
     };
     let damaged = |source| StateFileError::Damaged { path: path.to_owned(), source };
-    let header: Header = serde_json::from_slice(&text).map_err(damaged)?;
+    let header: SchemaHeader = serde_json::from_slice(&text).map_err(damaged)?;
     if header.schema > u64::from(newest) {
-        return Err(StateFileError::Newer { path: path.to_owned(), found: header.schema, newest });
+        return Err(StateFileError::NewerSchema {
+            path: path.to_owned(),
+            found: header.schema,
+            newest,
+        });
     }
     serde_json::from_slice(&text).map(Some).map_err(damaged)
 }
@@ -158,20 +162,20 @@ pub fn read<T: DeserializeOwned>(path: &Path, newest: u32) -> Result<Option<T>, 
 /// Removes a state file durably. A missing file is not an error.
 pub fn remove(path: &Path) -> Result<(), StateFileError> {
     match fs::remove_file(path) {
-        Ok(()) => sync_dir(path).map_err(io("remove", path)),
+        Ok(()) => sync_dir(path).map_err(io_error("remove", path)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(io("remove", path)(error)),
+        Err(error) => Err(io_error("remove", path)(error)),
     }
 }
 
 #[derive(serde::Deserialize)]
-struct Header {
+struct SchemaHeader {
     schema: u64,
 }
 
 /// Returns the temporary file for `path`. The name is fixed, so the next write overwrites any
 /// leftover from a power cut.
-fn temporary(path: &Path) -> PathBuf {
+fn temporary_path(path: &Path) -> PathBuf {
     let mut name = std::ffi::OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(".new");
@@ -181,16 +185,18 @@ fn temporary(path: &Path) -> PathBuf {
 /// Replaces a file's content with `text`, atomically and durably. `mode` sets the permissions of
 /// the new file.
 pub fn replace(path: &Path, mut text: &[u8], mode: u32) -> io::Result<()> {
-    let whole = text;
+    let full_text = text;
     match replace_from(path, &mut text, mode) {
-        Err(error) if is_full(&error) && give_way(path) => replace_from(path, &mut &*whole, mode),
+        Err(error) if is_full(&error) && release_reserve(path) => {
+            replace_from(path, &mut &*full_text, mode)
+        }
         done => done,
     }
 }
 
 /// Like [`replace`], but takes the content from a reader.
 pub fn replace_from(path: &Path, source: &mut impl Read, mode: u32) -> io::Result<()> {
-    let temporary = temporary(path);
+    let temporary = temporary_path(path);
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
     io::copy(source, &mut file)?;
@@ -217,23 +223,23 @@ mod tests {
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Doc {
+    struct TestDocument {
         schema: u32,
         text: String,
     }
 
-    fn doc(text: &str) -> Doc {
-        Doc { schema: 2, text: text.to_owned() }
+    fn doc(text: &str) -> TestDocument {
+        TestDocument { schema: 2, text: text.to_owned() }
     }
 
     #[test]
-    fn what_was_written_is_read_back_and_there_is_no_temporary_left() {
+    fn document_round_trips_and_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
-        assert!(read::<Doc>(&path, 2).unwrap().is_none());
+        assert!(read::<TestDocument>(&path, 2).unwrap().is_none());
         write(&path, &doc("one")).unwrap();
         write(&path, &doc("two")).unwrap();
-        assert_eq!(read::<Doc>(&path, 2).unwrap().unwrap(), doc("two"));
+        assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc("two"));
         let names: Vec<_> =
             fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         assert_eq!(names, ["state.json"]);
@@ -241,12 +247,12 @@ mod tests {
     }
 
     #[test]
-    fn a_document_that_changes_often_needs_no_new_room() {
+    fn write_in_place_needs_no_new_disk_space() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
         for text in ["one", "two", "three"] {
             write_in_place(&path, &doc(text)).unwrap();
-            assert_eq!(read::<Doc>(&path, 2).unwrap().unwrap(), doc(text));
+            assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc(text));
         }
         let files = || -> Vec<_> {
             let names = ["state.json", "state.json.spare"].map(|name| dir.path().join(name));
@@ -259,24 +265,25 @@ mod tests {
             files
         };
         let before = files();
-        assert!(before.iter().all(|(_, size)| *size == ROOM as u64), "{before:?}");
-        for text in ["four", &"x".repeat(ROOM - 100), "five"] {
+        assert!(before.iter().all(|(_, size)| *size == MIN_PADDED_BYTES as u64), "{before:?}");
+        for text in ["four", &"x".repeat(MIN_PADDED_BYTES - 100), "five"] {
             write_in_place(&path, &doc(text)).unwrap();
-            assert_eq!(read::<Doc>(&path, 2).unwrap().unwrap(), doc(text));
+            assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc(text));
             assert_eq!(files(), before, "a file was created or changed its size");
         }
     }
 
     #[test]
-    fn a_temporary_torn_by_a_power_cut_is_neither_read_nor_in_the_way() {
+    fn partial_temporary_file_is_ignored_and_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
         write(&path, &doc("old")).unwrap();
-        fs::write(temporary(&path), b"{\"schema\": 2, \"text\": \"a much longer text, to").unwrap();
-        assert_eq!(read::<Doc>(&path, 2).unwrap().unwrap(), doc("old"));
+        fs::write(temporary_path(&path), b"{\"schema\": 2, \"text\": \"a much longer text, to")
+            .unwrap();
+        assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc("old"));
         write(&path, &doc("new")).unwrap();
-        assert_eq!(read::<Doc>(&path, 2).unwrap().unwrap(), doc("new"));
-        assert!(!temporary(&path).exists());
+        assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc("new"));
+        assert!(!temporary_path(&path).exists());
     }
 
     #[test]
@@ -285,10 +292,10 @@ mod tests {
         let path = dir.path().join("state.json");
         write(&path, &doc("old")).unwrap();
         // A directory in place of the temporary file makes the write fail.
-        fs::create_dir(temporary(&path)).unwrap();
+        fs::create_dir(temporary_path(&path)).unwrap();
         let error = write(&path, &doc("new")).unwrap_err();
-        assert!(matches!(error, StateFileError::Io { what: "write", .. }), "{error:?}");
-        assert_eq!(read::<Doc>(&path, 2).unwrap().unwrap(), doc("old"));
+        assert!(matches!(error, StateFileError::Io { action: "write", .. }), "{error:?}");
+        assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc("old"));
     }
 
     #[test]
@@ -296,19 +303,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
         fs::write(&path, r#"{"schema": 3, "words": ["of", "tomorrow"]}"#).unwrap();
-        let error = read::<Doc>(&path, 2).unwrap_err();
-        assert!(matches!(error, StateFileError::Newer { found: 3, newest: 2, .. }), "{error:?}");
+        let error = read::<TestDocument>(&path, 2).unwrap_err();
+        assert!(
+            matches!(error, StateFileError::NewerSchema { found: 3, newest: 2, .. }),
+            "{error:?}"
+        );
     }
 
     #[test]
-    fn a_cut_or_foreign_document_is_damaged_not_missing() {
+    fn truncated_or_foreign_document_is_reported_as_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
         for text in
             ["", "{\"schema\": 2, \"te", "[]", "{\"text\": \"no schema\"}", "{\"schema\": 2}"]
         {
             fs::write(&path, text).unwrap();
-            let error = read::<Doc>(&path, 2).unwrap_err();
+            let error = read::<TestDocument>(&path, 2).unwrap_err();
             assert!(matches!(error, StateFileError::Damaged { .. }), "{text}: {error:?}");
         }
     }

@@ -11,13 +11,13 @@ use std::{
 };
 
 /// The kernel's limit on symlinks followed in one path.
-const MOST_LINKS: u32 = 40;
+const MAX_SYMLINKS: u32 = 40;
 /// The mode bits that let the group or other users write.
-const WRITABLE: u32 = 0o022;
+const GROUP_OR_OTHER_WRITE: u32 = 0o022;
 
 /// Why root must not run or rely on a file. Each path is the one at fault, which may be a parent directory.
 #[derive(Debug, thiserror::Error)]
-pub enum Untrusted {
+pub enum UntrustedFile {
     #[error("{} is not executable", .0.display())]
     NotExecutable(PathBuf),
     #[error("{} is not a file", .0.display())]
@@ -33,10 +33,10 @@ pub enum Untrusted {
 }
 
 /// Resolves `path` under `root` like [`trusted_file`], and also checks that the file is executable.
-pub fn trusted(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
+pub fn trusted_program(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFile> {
     let program = trusted_file(root, path)?;
-    if look(&program)?.permissions().mode() & 0o111 == 0 {
-        return Err(Untrusted::NotExecutable(program));
+    if lstat(&program)?.permissions().mode() & 0o111 == 0 {
+        return Err(UntrustedFile::NotExecutable(program));
     }
     Ok(program)
 }
@@ -44,47 +44,47 @@ pub fn trusted(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
 /// Resolves `path` under `root`, and checks that no other user can modify or replace the file. The
 /// file, and every directory and symlink on the way to it, must belong to root or the effective
 /// user, and must not be writable by others.
-pub fn trusted_file(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
-    let file = walk(root, path)?;
-    if look(&file)?.is_file() { Ok(file) } else { Err(Untrusted::NotAFile(file)) }
+pub fn trusted_file(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFile> {
+    let file = resolve_checked(root, path)?;
+    if lstat(&file)?.is_file() { Ok(file) } else { Err(UntrustedFile::NotAFile(file)) }
 }
 
 /// Resolves `path` one component at a time, checking the owner and mode of each. The result
 /// contains no symlinks.
-fn walk(root: &Path, path: &Path) -> Result<PathBuf, Untrusted> {
-    let (mut at, mut links) = (root.to_owned(), 0);
-    check(&at, &look(&at)?)?;
-    let mut rest: VecDeque<OsString> = parts(path).collect();
+fn resolve_checked(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFile> {
+    let (mut current, mut links) = (root.to_owned(), 0);
+    check_owner_and_mode(&current, &lstat(&current)?)?;
+    let mut rest: VecDeque<OsString> = path_components(path).collect();
     while let Some(part) = rest.pop_front() {
         if part == ".." {
-            if at != root {
-                at.pop();
+            if current != root {
+                current.pop();
             }
             continue;
         }
-        let next = at.join(&part);
-        let found = look(&next)?;
-        check(&next, &found)?;
-        if !found.is_symlink() {
-            at = next;
+        let next = current.join(&part);
+        let metadata = lstat(&next)?;
+        check_owner_and_mode(&next, &metadata)?;
+        if !metadata.is_symlink() {
+            current = next;
             continue;
         }
         links += 1;
-        if links > MOST_LINKS {
-            return Err(Untrusted::TooManyLinks(path.into()));
+        if links > MAX_SYMLINKS {
+            return Err(UntrustedFile::TooManyLinks(path.into()));
         }
-        let target = fs::read_link(&next).map_err(|error| unseen(&next, error))?;
+        let target = fs::read_link(&next).map_err(|error| inspect_error(&next, error))?;
         if target.is_absolute() {
-            root.clone_into(&mut at);
+            root.clone_into(&mut current);
         }
-        for part in parts(&target).collect::<Vec<_>>().into_iter().rev() {
+        for part in path_components(&target).collect::<Vec<_>>().into_iter().rev() {
             rest.push_front(part);
         }
     }
-    Ok(at)
+    Ok(current)
 }
 
-fn parts(path: &Path) -> impl Iterator<Item = OsString> + '_ {
+fn path_components(path: &Path) -> impl Iterator<Item = OsString> + '_ {
     path.components().filter_map(|part| match part {
         Component::Normal(name) => Some(name.to_owned()),
         Component::ParentDir => Some("..".into()),
@@ -92,23 +92,23 @@ fn parts(path: &Path) -> impl Iterator<Item = OsString> + '_ {
     })
 }
 
-fn look(path: &Path) -> Result<Metadata, Untrusted> {
-    fs::symlink_metadata(path).map_err(|error| unseen(path, error))
+fn lstat(path: &Path) -> Result<Metadata, UntrustedFile> {
+    fs::symlink_metadata(path).map_err(|error| inspect_error(path, error))
 }
 
-fn unseen(path: &Path, source: io::Error) -> Untrusted {
-    Untrusted::Inspect { path: path.into(), source }
+fn inspect_error(path: &Path, source: io::Error) -> UntrustedFile {
+    UntrustedFile::Inspect { path: path.into(), source }
 }
 
 /// Checks the owner and mode of one path component. A symlink's mode is ignored, because it has no
 /// effect.
-fn check(path: &Path, found: &Metadata) -> Result<(), Untrusted> {
-    let owner = found.uid();
+fn check_owner_and_mode(path: &Path, metadata: &Metadata) -> Result<(), UntrustedFile> {
+    let owner = metadata.uid();
     if owner != 0 && owner != rustix::process::geteuid().as_raw() {
-        return Err(Untrusted::Owner { path: path.into(), owner });
+        return Err(UntrustedFile::Owner { path: path.into(), owner });
     }
-    if !found.is_symlink() && found.permissions().mode() & WRITABLE != 0 {
-        return Err(Untrusted::Writable(path.into()));
+    if !metadata.is_symlink() && metadata.permissions().mode() & GROUP_OR_OTHER_WRITE != 0 {
+        return Err(UntrustedFile::Writable(path.into()));
     }
     Ok(())
 }
@@ -119,9 +119,9 @@ mod tests {
 
     use super::*;
 
-    struct Tree(tempfile::TempDir);
+    struct TrustFixture(tempfile::TempDir);
 
-    impl Tree {
+    impl TrustFixture {
         fn new() -> Self {
             let tree = Self(tempfile::tempdir().unwrap());
             tree.file("opt/check", 0o755);
@@ -147,7 +147,7 @@ mod tests {
 
         fn trusted(&self, path: &str) -> Result<String, String> {
             let root = self.0.path();
-            let found = trusted(root, Path::new(path));
+            let found = trusted_program(root, Path::new(path));
             let short = |text: String| text.replace(&format!("{}/", root.display()), "");
             found
                 .map(|path| short(path.display().to_string()))
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn links_are_followed_within_the_root_to_the_program_itself() {
-        let tree = Tree::new();
+        let tree = TrustFixture::new();
         tree.link("etc/d/direct", "../../opt/check");
         tree.link("etc/d/absolute", "/opt/check");
         tree.link("etc/d/twice", "absolute");
@@ -169,9 +169,9 @@ mod tests {
     }
 
     #[test]
-    fn what_others_can_change_is_refused_wherever_on_the_way() {
-        let refused = |tree: &Tree, path: &str| tree.trusted(path).unwrap_err();
-        let tree = Tree::new();
+    fn path_with_any_component_writable_by_others_is_rejected() {
+        let refused = |tree: &TrustFixture, path: &str| tree.trusted(path).unwrap_err();
+        let tree = TrustFixture::new();
         tree.link("etc/d/check", "/opt/check");
         tree.chmod("opt/check", 0o775);
         let why = "opt/check can be written by others (chmod go-w opt/check)";
@@ -194,8 +194,8 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_another_user_is_refused() {
-        let tree = Tree::new();
+    fn path_owned_by_another_user_is_rejected() {
+        let tree = TrustFixture::new();
         // Only root can change a file's owner.
         if std::os::unix::fs::chown(tree.0.path().join("opt"), Some(12345), None).is_err() {
             assert_ne!(rustix::process::geteuid().as_raw(), 0);
@@ -208,8 +208,8 @@ mod tests {
     }
 
     #[test]
-    fn only_a_file_that_can_be_executed_is_a_program() {
-        let tree = Tree::new();
+    fn only_an_executable_regular_file_is_accepted() {
+        let tree = TrustFixture::new();
         tree.file("opt/text", 0o644);
         assert_eq!(tree.trusted("opt/text").unwrap_err(), "opt/text is not executable");
         assert_eq!(tree.trusted("opt").unwrap_err(), "opt is not a file");

@@ -12,7 +12,7 @@ use std::{
 use lockkeeper_core::fleet::record::NodeRecord;
 use lockkeeper_lock::{
     StoreError,
-    local::{Content, Database, Edit, Group, LocalStore},
+    local::{LocalLockData, LocalStore, LockDataEdit, LockDatabase, StoredGroup},
 };
 use redb::{
     ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
@@ -21,11 +21,11 @@ use redb::{
 use serde::Serialize;
 
 /// The table of lock groups, as JSON by group name.
-const GROUPS: TableDefinition<&str, &[u8]> = TableDefinition::new("groups");
+const GROUPS_TABLE: TableDefinition<&str, &[u8]> = TableDefinition::new("groups");
 /// The table of node records, as JSON by node id.
-const NODES: TableDefinition<&str, &[u8]> = TableDefinition::new("nodes");
-/// The single-row table that holds [`Content`] without its groups and nodes, as JSON.
-const REST: TableDefinition<(), &[u8]> = TableDefinition::new("rest");
+const NODES_TABLE: TableDefinition<&str, &[u8]> = TableDefinition::new("nodes");
+/// The single-row table that holds [`LocalLockData`] without its groups and nodes, as JSON.
+const METADATA_TABLE: TableDefinition<(), &[u8]> = TableDefinition::new("rest");
 
 /// Opens or creates the database at `path` as a lock store. No other process may have it open.
 /// Clients that were polling before a restart keep their queue positions if they poll again within
@@ -34,103 +34,111 @@ const REST: TableDefinition<(), &[u8]> = TableDefinition::new("rest");
 /// # Errors
 /// `Unusable` if the database cannot be opened or parsed.
 pub fn open(path: &Path, ttl: Duration) -> Result<LocalStore, StoreError> {
-    LocalStore::with_database(Arc::new(Embedded::open(path)?), path.with_extension("machines"), ttl)
+    LocalStore::with_database(
+        Arc::new(EmbeddedDatabase::open(path)?),
+        path.with_extension("machines"),
+        ttl,
+    )
 }
 
 /// An open redb database with a cached copy of its content.
 #[derive(Debug)]
-struct Embedded {
+struct EmbeddedDatabase {
     path: PathBuf,
-    inside: Mutex<Inside>,
+    state: Mutex<DatabaseState>,
 }
 
 #[derive(Debug)]
-struct Inside {
+struct DatabaseState {
     /// `None` after a failed write: redb accepts no more writes until it is reopened, and only then
     /// is it known whether that write took effect.
     redb: Option<redb::Database>,
     /// The cached content of the database, replaced only once a change is durable.
-    content: Arc<Content>,
-    failed: bool,
+    content: Arc<LocalLockData>,
+    last_write_failed: bool,
 }
 
-impl Database for Embedded {
-    fn content(&self) -> Result<Arc<Content>, StoreError> {
-        Ok(Arc::clone(&self.inside()?.content))
+impl LockDatabase for EmbeddedDatabase {
+    fn content(&self) -> Result<Arc<LocalLockData>, StoreError> {
+        Ok(Arc::clone(&self.lock_state()?.content))
     }
 
-    fn change(&self, edit: Edit<'_>) -> Result<(), StoreError> {
-        let mut inside = self.inside()?;
-        let mut next = Content::clone(&inside.content);
+    fn change(&self, edit: LockDataEdit<'_>) -> Result<(), StoreError> {
+        let mut state = self.lock_state()?;
+        let mut next = LocalLockData::clone(&state.content);
         edit(&mut next)?;
-        if next != *inside.content {
-            self.replace(&mut inside, next)?;
+        if next != *state.content {
+            self.commit(&mut state, next)?;
         }
         Ok(())
     }
 
-    fn writable(&self) -> Result<(), StoreError> {
-        let mut inside = self.inside()?;
-        if inside.failed {
-            let same = Content::clone(&inside.content);
-            self.replace(&mut inside, same)?;
+    fn check_writable(&self) -> Result<(), StoreError> {
+        let mut state = self.lock_state()?;
+        if state.last_write_failed {
+            let unchanged = LocalLockData::clone(&state.content);
+            self.commit(&mut state, unchanged)?;
         }
         Ok(())
     }
 }
 
-impl Embedded {
+impl EmbeddedDatabase {
     fn open(path: &Path) -> Result<Self, StoreError> {
         let (redb, content) = load(path)?;
-        let inside = Inside { redb: Some(redb), content: Arc::new(content), failed: false };
-        Ok(Self { path: path.to_owned(), inside: Mutex::new(inside) })
+        let state = DatabaseState {
+            redb: Some(redb),
+            content: Arc::new(content),
+            last_write_failed: false,
+        };
+        Ok(Self { path: path.to_owned(), state: Mutex::new(state) })
     }
 
     /// Locks the database state, and reopens the database if a failed write has closed it.
-    fn inside(&self) -> Result<MutexGuard<'_, Inside>, StoreError> {
-        let mut inside = self.inside.lock().unwrap_or_else(PoisonError::into_inner);
-        if inside.redb.is_none() {
+    fn lock_state(&self) -> Result<MutexGuard<'_, DatabaseState>, StoreError> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.redb.is_none() {
             let opened = load(&self.path);
             // The database has worked before, so treat the error as temporary: disk space may be
             // freed later.
             let (redb, content) =
-                opened.map_err(|error| StoreError::Unreachable { what: error.to_string() })?;
-            (inside.redb, inside.content) = (Some(redb), Arc::new(content));
+                opened.map_err(|error| StoreError::Unreachable { message: error.to_string() })?;
+            (state.redb, state.content) = (Some(redb), Arc::new(content));
         }
-        Ok(inside)
+        Ok(state)
     }
 
-    fn replace(&self, inside: &mut Inside, next: Content) -> Result<(), StoreError> {
-        let written = match &inside.redb {
-            Some(redb) => write(redb, &inside.content, &next),
+    fn commit(&self, state: &mut DatabaseState, next: LocalLockData) -> Result<(), StoreError> {
+        let written = match &state.redb {
+            Some(redb) => write_changes(redb, &state.content, &next),
             None => Err(redb::Error::DatabaseClosed),
         };
-        inside.failed = written.is_err();
+        state.last_write_failed = written.is_err();
         if let Err(error) = written {
-            inside.redb = None;
+            state.redb = None;
             let what = format!("cannot write {}: {error}", self.path.display());
-            return Err(StoreError::Unreachable { what });
+            return Err(StoreError::Unreachable { message: what });
         }
-        inside.content = Arc::new(next);
+        state.content = Arc::new(next);
         Ok(())
     }
 }
 
 /// Opens and verifies the database at `path`, and reads its content.
-fn load(path: &Path) -> Result<(redb::Database, Content), StoreError> {
-    let place = path.display().to_string();
+fn load(path: &Path) -> Result<(redb::Database, LocalLockData), StoreError> {
+    let location = path.display().to_string();
     let unusable = |error: redb::Error| {
-        let what = if is_damage(&error) {
-            format!("{}: {error}", damaged(path))
+        let what = if is_corruption(&error) {
+            format!("{}: {error}", corruption_message(path))
         } else {
-            format!("cannot open {place}: {error}")
+            format!("cannot open {location}: {error}")
         };
-        StoreError::Unusable { what }
+        StoreError::Unusable { message: what }
     };
     let file = open_locked(path).map_err(unusable)?;
-    verify(&file).map_err(unusable)?;
+    verify_last_commit(&file).map_err(unusable)?;
     let redb = redb::Builder::new().create_file(file).map_err(|error| unusable(error.into()))?;
-    let content = stored(&redb).map_err(unusable)?.into_content(&place)?;
+    let content = read_rows(&redb).map_err(unusable)?.into_content(&location)?;
     Ok((redb, content))
 }
 
@@ -148,9 +156,9 @@ fn open_locked(path: &Path) -> Result<File, redb::Error> {
 ///
 /// redb verifies no checksums after a clean shutdown. After a crash it replaces a damaged one-phase commit, as
 /// version 0.1 wrote them, by the commit before, which may lack a holder or be empty.
-fn verify(mut file: &File) -> Result<(), redb::Error> {
+fn verify_last_commit(mut file: &File) -> Result<(), redb::Error> {
     /// The repair progress that redb reports only when it is about to discard the last commit.
-    const DISCARDING: std::ops::Range<f64> = 0.25..0.35;
+    const DISCARD_PROGRESS: std::ops::Range<f64> = 0.25..0.35;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
     let copy = InMemoryBackend::new();
@@ -158,7 +166,7 @@ fn verify(mut file: &File) -> Result<(), redb::Error> {
     copy.write(0, &bytes)?;
     let opened = redb::Builder::new()
         .set_repair_callback(|repair| {
-            if DISCARDING.contains(&repair.progress()) {
+            if DISCARD_PROGRESS.contains(&repair.progress()) {
                 repair.abort();
             }
         })
@@ -171,7 +179,7 @@ fn verify(mut file: &File) -> Result<(), redb::Error> {
     }
 }
 
-fn is_damage(error: &redb::Error) -> bool {
+fn is_corruption(error: &redb::Error) -> bool {
     match error {
         redb::Error::Corrupted(_) => true,
         redb::Error::Io(error) => {
@@ -184,7 +192,7 @@ fn is_damage(error: &redb::Error) -> bool {
 /// Returns the message for a corrupt database. redb panics on some kinds of corruption, so the
 /// hub's panic hook prints this too.
 #[must_use]
-pub fn damaged(path: &Path) -> String {
+pub fn corruption_message(path: &Path) -> String {
     format!(
         "cannot open {0}: it is damaged. Restore it from a backup; or make sure that no machine is down for an \
             update and move the file away, so that the hub creates a new one in which all slots are free",
@@ -192,26 +200,30 @@ pub fn damaged(path: &Path) -> String {
     )
 }
 
-fn write(redb: &redb::Database, before: &Content, after: &Content) -> Result<(), redb::Error> {
+fn write_changes(
+    redb: &redb::Database,
+    before: &LocalLockData,
+    after: &LocalLockData,
+) -> Result<(), redb::Error> {
     let mut transaction = redb.begin_write()?;
     // A power cut cannot leave half of a two-phase commit, so `verify_last_commit` may treat an
     // incomplete commit as corruption.
     transaction.set_two_phase_commit(true);
     {
-        let mut groups = transaction.open_table(GROUPS)?;
+        let mut groups = transaction.open_table(GROUPS_TABLE)?;
         for (name, group) in &after.groups {
             if before.groups.get(name) != Some(group) {
                 groups.insert(name.as_str(), encode(group).as_slice())?;
             }
         }
-        let mut nodes = transaction.open_table(NODES)?;
+        let mut nodes = transaction.open_table(NODES_TABLE)?;
         for (node, record) in &after.nodes {
             if before.nodes.get(node) != Some(record) {
                 nodes.insert(node.as_str(), encode(record).as_slice())?;
             }
         }
-        let rest = Content { groups: [].into(), nodes: [].into(), ..after.clone() };
-        transaction.open_table(REST)?.insert((), encode(&rest).as_slice())?;
+        let rest = LocalLockData { groups: [].into(), nodes: [].into(), ..after.clone() };
+        transaction.open_table(METADATA_TABLE)?.insert((), encode(&rest).as_slice())?;
     }
     // By default, a redb commit is durable when it returns.
     transaction.commit()?;
@@ -220,17 +232,17 @@ fn write(redb: &redb::Database, before: &Content, after: &Content) -> Result<(),
 
 /// All rows of the database, not yet parsed.
 #[derive(Default)]
-struct Stored {
+struct RawRows {
     groups: Vec<(String, Vec<u8>)>,
     nodes: Vec<(String, Vec<u8>)>,
-    rest: Option<Vec<u8>>,
+    metadata: Option<Vec<u8>>,
 }
 
-fn stored(redb: &redb::Database) -> Result<Stored, redb::Error> {
+fn read_rows(redb: &redb::Database) -> Result<RawRows, redb::Error> {
     // The tables may not exist yet: the first write creates them.
-    let begin = redb.begin_read()?;
+    let transaction = redb.begin_read()?;
     let rows = |definition| -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
-        let table: redb::ReadOnlyTable<&str, &[u8]> = match begin.open_table(definition) {
+        let table: redb::ReadOnlyTable<&str, &[u8]> = match transaction.open_table(definition) {
             Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
             table => table?,
         };
@@ -241,24 +253,26 @@ fn stored(redb: &redb::Database) -> Result<Stored, redb::Error> {
         }
         Ok(rows)
     };
-    let rest = match begin.open_table(REST) {
+    let rest = match transaction.open_table(METADATA_TABLE) {
         Err(redb::TableError::TableDoesNotExist(_)) => None,
         table => table?.get(())?.map(|value| value.value().to_vec()),
     };
-    Ok(Stored { groups: rows(GROUPS)?, nodes: rows(NODES)?, rest })
+    Ok(RawRows { groups: rows(GROUPS_TABLE)?, nodes: rows(NODES_TABLE)?, metadata: rest })
 }
 
-impl Stored {
-    fn into_content(self, place: &str) -> Result<Content, StoreError> {
-        let mut content = match &self.rest {
-            Some(rest) => Content::parse(rest, place)?,
-            None => Content::default(),
+impl RawRows {
+    fn into_content(self, location: &str) -> Result<LocalLockData, StoreError> {
+        let mut content = match &self.metadata {
+            Some(rest) => LocalLockData::parse(rest, location)?,
+            None => LocalLockData::default(),
         };
         let bad = |error: serde_json::Error| StoreError::Unusable {
-            what: format!("{place}: contains data that lockkeeper cannot parse ({error})"),
+            message: format!("{location}: contains data that lockkeeper cannot parse ({error})"),
         };
         for (name, value) in self.groups {
-            content.groups.insert(name, serde_json::from_slice::<Group>(&value).map_err(bad)?);
+            content
+                .groups
+                .insert(name, serde_json::from_slice::<StoredGroup>(&value).map_err(bad)?);
         }
         for (node, value) in self.nodes {
             content.nodes.insert(node, serde_json::from_slice::<NodeRecord>(&value).map_err(bad)?);
@@ -278,10 +292,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_changed_is_there_when_it_is_opened_again() {
+    fn changes_persist_after_reopening() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("slots.redb");
-        let database = Embedded::open(&path).unwrap();
+        let database = EmbeddedDatabase::open(&path).unwrap();
         let before = std::fs::metadata(&path).unwrap().modified().unwrap();
         database.change(&mut |_| Ok(())).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().modified().unwrap(), before, "no write");
@@ -294,7 +308,7 @@ mod tests {
             .unwrap();
         let kept = database.content().unwrap();
         drop(database);
-        assert_eq!(Embedded::open(&path).unwrap().content().unwrap(), kept);
+        assert_eq!(EmbeddedDatabase::open(&path).unwrap().content().unwrap(), kept);
         assert_eq!((kept.last_token, kept.groups["g"].slots.max), (7, 3));
     }
 
@@ -302,14 +316,14 @@ mod tests {
     fn a_refused_change_changes_nothing_and_a_second_process_is_kept_out() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("slots.redb");
-        let database = Embedded::open(&path).unwrap();
+        let database = EmbeddedDatabase::open(&path).unwrap();
         let refused = database.change(&mut |content| {
             content.last_token = 7;
-            Err(StoreError::Unusable { what: "no".to_owned() })
+            Err(StoreError::Unusable { message: "no".to_owned() })
         });
         assert!(refused.is_err());
         assert_eq!(database.content().unwrap().last_token, 0);
-        let error = Embedded::open(&path).unwrap_err();
+        let error = EmbeddedDatabase::open(&path).unwrap_err();
         assert!(
             error.to_string().starts_with(&format!("cannot open {}", path.display())),
             "{error}"
@@ -322,14 +336,14 @@ mod tests {
         let path = dir.path().join("slots.redb");
         let redb = redb::Database::create(&path).unwrap();
         let write = redb.begin_write().unwrap();
-        write.open_table(REST).unwrap().insert((), &br#"{"schema":9}"#[..]).unwrap();
+        write.open_table(METADATA_TABLE).unwrap().insert((), &br#"{"schema":9}"#[..]).unwrap();
         write.commit().unwrap();
         drop(redb);
-        let error = Embedded::open(&path).unwrap_err();
+        let error = EmbeddedDatabase::open(&path).unwrap_err();
         assert!(error.to_string().contains("written by a newer lockkeeper"), "{error}");
         std::fs::write(&path, "not a database").unwrap();
-        let error = Embedded::open(&path).unwrap_err();
+        let error = EmbeddedDatabase::open(&path).unwrap_err();
         assert!(matches!(error, StoreError::Unusable { .. }));
-        assert!(error.to_string().starts_with(&damaged(&path)), "{error}");
+        assert!(error.to_string().starts_with(&corruption_message(&path)), "{error}");
     }
 }

@@ -5,68 +5,83 @@ use std::sync::Arc;
 
 use hyper::StatusCode;
 use lockkeeper_core::{
-    fleet::record::Relayed,
-    lock::semaphore::{MOST_GROUPS, is_group_name},
+    fleet::record::RelayedRecord,
+    lock::semaphore::{MAX_GROUPS_PER_NODE, is_group_name},
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::fleetlock::wire::{LONGEST_ID, NodeAnswer, NodeRequest};
+use lockkeeper_lock::fleetlock::wire::{MAX_ID_BYTES, NodeRequest, NodeResponse};
 use lockkeeper_notify as notify;
 
 use super::{
-    answer::Answer,
-    handler::{Handler, failed},
-    secrets::Secrets,
+    handler::{LockHandler, store_error_response},
+    response::HubResponse,
+    secrets::ListenerSecrets,
 };
 
-impl Handler {
+impl LockHandler {
     /// Stores the node record in `body`, or deletes the stored one if the request has no record.
-    pub(super) async fn node(&self, body: &[u8]) -> Answer {
-        let bad = |why: String| Answer::problem(StatusCode::BAD_REQUEST, "invalid_body", why);
+    pub(super) async fn handle_node_record(&self, body: &[u8]) -> HubResponse {
+        let bad = |why: String| HubResponse::problem(StatusCode::BAD_REQUEST, "invalid_body", why);
         let NodeRequest { id, mut record } = match serde_json::from_slice(body) {
             Ok(request) => request,
             Err(error) => return bad(format!("the body is not {{\"id\",\"record\"}}: {error}")),
         };
-        if !(1..=LONGEST_ID).contains(&id.len()) {
-            return bad(format!("id must have 1 to {LONGEST_ID} bytes"));
+        if !(1..=MAX_ID_BYTES).contains(&id.len()) {
+            return bad(format!("id must have 1 to {MAX_ID_BYTES} bytes"));
         }
         if let Some(report) = record.as_mut().and_then(|record| record.report.as_mut()) {
-            if report.groups.len() > MOST_GROUPS
+            if report.groups.len() > MAX_GROUPS_PER_NODE
                 || !report.groups.iter().all(|group| is_group_name(group))
             {
-                return bad(format!("groups must be at most {MOST_GROUPS} valid group names"));
+                return bad(format!(
+                    "groups must be at most {MAX_GROUPS_PER_NODE} valid group names"
+                ));
             }
             // The hub, not the client, decides the settle time of its clients' groups.
-            report.pace.settle = u32::try_from(self.rules.settle.as_secs()).unwrap_or(u32::MAX);
+            report.timings.settle = u32::try_from(self.policy.settle.as_secs()).unwrap_or(u32::MAX);
         }
-        let kept = match record {
+        let stored = match record {
             Some(record) => {
                 self.store
-                    .relay(Relayed { node: id, heard: clock::wall(), record: Arc::new(record) })
+                    .store_client_record(RelayedRecord {
+                        node: id,
+                        received_at: clock::wall(),
+                        record: Arc::new(record),
+                    })
                     .await
             }
             None => self.store.forget_client(&id).await.map(|()| Vec::new()),
         };
-        kept.map_or_else(
-            |error| failed(&error),
+        stored.map_or_else(
+            |error| store_error_response(&error),
             |duplicates| {
-                Answer::json(&NodeAnswer { sends_messages: self.outbox.is_some(), duplicates })
+                HubResponse::json(&NodeResponse {
+                    sends_messages: self.outbox.is_some(),
+                    duplicates,
+                })
             },
         )
     }
 
     /// Responds with the whole fleet. This reveals which machines lack which updates, so only
     /// authenticated clients get it.
-    pub(super) async fn fleet(&self, secrets: &Secrets) -> Answer {
-        if !secrets.knows_clients() {
+    pub(super) async fn handle_fleet(&self, secrets: &ListenerSecrets) -> HubResponse {
+        if !secrets.requires_authentication() {
             let why = "the hub lists machines only if it has auth.token_file or tls.client_ca_file; set one, or use its page";
-            return Answer::problem(StatusCode::FORBIDDEN, "not_for_clients", why);
+            return HubResponse::problem(StatusCode::FORBIDDEN, "not_for_clients", why);
         }
-        self.store.fleet().await.map_or_else(|error| failed(&error), |fleet| Answer::json(&fleet))
+        self.store
+            .fleet()
+            .await
+            .map_or_else(|error| store_error_response(&error), |fleet| HubResponse::json(&fleet))
     }
 
     /// Responds with the reasons why notifications cannot be delivered.
-    pub(super) async fn messages(&self) -> Answer {
-        let problems = notify::problems(&self.store, self.outbox.as_deref()).await;
-        problems.map_or_else(|error| failed(&error), |problems| Answer::json(&problems))
+    pub(super) async fn handle_notification_problems(&self) -> HubResponse {
+        let problems = notify::delivery_problems(&self.store, self.outbox.as_deref()).await;
+        problems.map_or_else(
+            |error| store_error_response(&error),
+            |problems| HubResponse::json(&problems),
+        )
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use lockkeeper_config::hub::{Hub, Tls};
+use lockkeeper_config::hub::{HubSettings, HubTlsSettings};
 use rustls::{
     RootCertStore, ServerConfig,
     crypto::aws_lc_rs,
@@ -20,19 +20,16 @@ use sha2::Sha256;
 use tokio_rustls::TlsAcceptor;
 
 /// Minimum length of a bearer token; a shorter one could eventually be guessed.
-const SHORTEST_TOKEN: usize = 16;
+const MIN_TOKEN_LEN: usize = 16;
 
 /// A token, key or certificate file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsError {
     #[error("cannot read {path}")]
-    Unreadable {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Unreadable { path: PathBuf, source: io::Error },
     /// The file was read, but its content is invalid.
     #[error("{path} {what}")]
-    Useless {
+    InvalidContent {
         path: PathBuf,
         /// The problem with the file, phrased to follow its path in a sentence.
         what: String,
@@ -48,7 +45,7 @@ pub enum SecretsError {
 
 /// The bearer tokens and TLS configuration of one of the hub's listeners.
 #[derive(Default)]
-pub struct Secrets {
+pub struct ListenerSecrets {
     /// The accepted bearer tokens; with `None`, no token is required.
     tokens: Option<Vec<String>>,
     /// The TLS acceptor, or `None` for plain HTTP.
@@ -58,7 +55,7 @@ pub struct Secrets {
     client_cas: Vec<CertificateDer<'static>>,
 }
 
-impl std::fmt::Debug for Secrets {
+impl std::fmt::Debug for ListenerSecrets {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let tokens = self.tokens.as_ref().map(Vec::len);
         out.debug_struct("Secrets")
@@ -68,39 +65,42 @@ impl std::fmt::Debug for Secrets {
     }
 }
 
-impl Secrets {
+impl ListenerSecrets {
     /// Loads the secrets of the FleetLock listener from the files that the configuration names.
-    pub fn load(hub: &Hub) -> Result<Self, SecretsError> {
-        let tokens = hub.token_file.as_deref().map(tokens).transpose()?;
-        let tls = hub.tls.as_ref().map(tls).transpose()?;
+    pub fn load(hub: &HubSettings) -> Result<Self, SecretsError> {
+        let tokens = hub.token_file.as_deref().map(read_tokens).transpose()?;
+        let tls = hub.tls.as_ref().map(load_tls_acceptor).transpose()?;
         let ca_file = hub.tls.as_ref().and_then(|tls| tls.client_ca_file.as_deref());
-        let client_cas = ca_file.map(certificates).transpose()?.unwrap_or_default();
+        let client_cas = ca_file.map(read_certificates).transpose()?.unwrap_or_default();
         Ok(Self { tokens, tls, client_cas })
     }
 
     /// Loads the secrets of the web page's listener. A viewer's credentials must not allow taking a
     /// slot, so the tokens must differ from those in `lock`, and no client certificate is
     /// requested.
-    pub fn of_viewers(hub: &Hub, lock: &Self) -> Result<Self, SecretsError> {
+    pub fn load_for_viewers(hub: &HubSettings, lock: &Self) -> Result<Self, SecretsError> {
         let Some(view) = &hub.view else {
             // No page is configured, so reject every request.
             return Ok(Self { tokens: Some(Vec::new()), ..Self::default() });
         };
-        let tokens = view.token_file.as_deref().map(tokens).transpose()?;
+        let tokens = view.token_file.as_deref().map(read_tokens).transpose()?;
         let shared = |token: &String| lock.tokens.iter().flatten().any(|other| other == token);
         if let Some(path) = view.token_file.clone()
             && tokens.iter().flatten().any(shared)
         {
             let what = "shares a token with auth.token_file: give viewers their own".to_owned();
-            return Err(SecretsError::Useless { path, what });
+            return Err(SecretsError::InvalidContent { path, what });
         }
-        let tls =
-            hub.tls.clone().map(|files| tls(&Tls { client_ca_file: None, ..files })).transpose()?;
+        let tls = hub
+            .tls
+            .clone()
+            .map(|files| load_tls_acceptor(&HubTlsSettings { client_ca_file: None, ..files }))
+            .transpose()?;
         Ok(Self { tokens, tls, client_cas: Vec::new() })
     }
 
     /// Returns whether clients must authenticate with a token or a certificate.
-    pub(super) fn knows_clients(&self) -> bool {
+    pub(super) fn requires_authentication(&self) -> bool {
         self.tokens.is_some() || !self.client_cas.is_empty()
     }
 
@@ -114,104 +114,106 @@ impl Secrets {
 
     /// Like [`Self::is_authorized`], but also accepts the token as an HTTP Basic password, which is
     /// all that a browser can send.
-    pub(super) fn admit_browser(&self, authorization: Option<&[u8]>) -> bool {
+    pub(super) fn is_browser_authorized(&self, authorization: Option<&[u8]>) -> bool {
         let as_bearer = || {
-            let (scheme, coded) = authorization?.split_at_checked(6)?;
+            let (scheme, encoded) = authorization?.split_at_checked(6)?;
             let pair =
-                STANDARD.decode(coded).ok().filter(|_| scheme.eq_ignore_ascii_case(b"basic "))?;
+                STANDARD.decode(encoded).ok().filter(|_| scheme.eq_ignore_ascii_case(b"basic "))?;
             Some([b"Bearer ", pair.splitn(2, |byte| *byte == b':').nth(1)?].concat())
         };
-        self.admit(as_bearer().as_deref().or(authorization))
+        self.is_authorized(as_bearer().as_deref().or(authorization))
     }
 
     /// Returns whether a request with this `Authorization` header may be served.
-    pub(super) fn admit(&self, authorization: Option<&[u8]>) -> bool {
+    pub(super) fn is_authorized(&self, authorization: Option<&[u8]>) -> bool {
         let Some(tokens) = &self.tokens else { return true };
-        let Some((scheme, shown)) = authorization.and_then(|text| text.split_at_checked(7)) else {
+        let Some((scheme, presented)) = authorization.and_then(|text| text.split_at_checked(7))
+        else {
             return false;
         };
         // Compare against every token, so that the timing does not reveal which one matches.
-        let admitted = tokens.iter().filter(|token| same(token.as_bytes(), shown)).count();
-        scheme.eq_ignore_ascii_case(b"bearer ") && admitted > 0
+        let match_count =
+            tokens.iter().filter(|token| constant_time_eq(token.as_bytes(), presented)).count();
+        scheme.eq_ignore_ascii_case(b"bearer ") && match_count > 0
     }
 }
 
 /// Compares two tokens in a time that does not depend on where they differ.
-fn same(token: &[u8], shown: &[u8]) -> bool {
+fn constant_time_eq(token: &[u8], presented: &[u8]) -> bool {
     let tag = |text: &[u8]| {
         let mut mac = Hmac::<Sha256>::new_from_slice(token).ok()?;
         mac.update(text);
         Some(mac)
     };
-    let (Some(own), Some(theirs)) = (tag(token), tag(shown)) else { return false };
+    let (Some(own), Some(theirs)) = (tag(token), tag(presented)) else { return false };
     theirs.verify(&own.finalize().into_bytes()).is_ok()
 }
 
 /// Reads the tokens in a file, one per line. Several are allowed so that a new token can be
 /// distributed before the old one is removed.
-fn tokens(path: &Path) -> Result<Vec<String>, SecretsError> {
-    let useless =
-        |what: &str| SecretsError::Useless { path: path.to_owned(), what: what.to_owned() };
-    let text = String::from_utf8(read(path)?).map_err(|_| useless("is not text"))?;
+fn read_tokens(path: &Path) -> Result<Vec<String>, SecretsError> {
+    let invalid =
+        |what: &str| SecretsError::InvalidContent { path: path.to_owned(), what: what.to_owned() };
+    let text = String::from_utf8(read_file(path)?).map_err(|_| invalid("is not text"))?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let tokens: Vec<String> = lines.map(str::to_owned).collect();
     if tokens.is_empty() {
-        return Err(useless("has no token"));
+        return Err(invalid("has no token"));
     }
-    if tokens.iter().any(|token| token.len() < SHORTEST_TOKEN) {
-        return Err(useless(&format!("has a token of less than {SHORTEST_TOKEN} characters")));
+    if tokens.iter().any(|token| token.len() < MIN_TOKEN_LEN) {
+        return Err(invalid(&format!("has a token of less than {MIN_TOKEN_LEN} characters")));
     }
     if !tokens.iter().all(|token| token.bytes().all(|byte| byte.is_ascii_graphic())) {
-        return Err(useless("has a token with characters other than printable ASCII"));
+        return Err(invalid("has a token with characters other than printable ASCII"));
     }
     Ok(tokens)
 }
 
-fn tls(files: &Tls) -> Result<TlsAcceptor, SecretsError> {
+fn load_tls_acceptor(files: &HubTlsSettings) -> Result<TlsAcceptor, SecretsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let wrong = |source| SecretsError::Tls { path: files.cert_file.clone(), source };
+    let tls_error = |source| SecretsError::Tls { path: files.cert_file.clone(), source };
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
-        .map_err(wrong)?;
+        .map_err(tls_error)?;
     let builder = match &files.client_ca_file {
         Some(path) => {
-            let useless = |what| SecretsError::Useless { path: path.clone(), what };
+            let invalid = |what| SecretsError::InvalidContent { path: path.clone(), what };
             let mut roots = RootCertStore::empty();
-            for cert in certificates(path)? {
+            for cert in read_certificates(path)? {
                 roots
                     .add(cert)
-                    .map_err(|error| useless(format!("has a bad certificate: {error}")))?;
+                    .map_err(|error| invalid(format!("has a bad certificate: {error}")))?;
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
                 .build()
-                .map_err(|error| useless(error.to_string()))?;
+                .map_err(|error| invalid(error.to_string()))?;
             builder.with_client_cert_verifier(verifier)
         }
         None => builder.with_no_client_auth(),
     };
-    let key = PrivateKeyDer::from_pem_slice(&read(&files.key_file)?).map_err(|error| {
+    let key = PrivateKeyDer::from_pem_slice(&read_file(&files.key_file)?).map_err(|error| {
         let what = format!("has no private key in PEM form ({error})");
-        SecretsError::Useless { path: files.key_file.clone(), what }
+        SecretsError::InvalidContent { path: files.key_file.clone(), what }
     })?;
     let mut config =
-        builder.with_single_cert(certificates(&files.cert_file)?, key).map_err(wrong)?;
+        builder.with_single_cert(read_certificates(&files.cert_file)?, key).map_err(tls_error)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecretsError> {
-    let useless = |what: String| SecretsError::Useless { path: path.to_owned(), what };
-    let text = read(path)?;
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecretsError> {
+    let invalid = |what: String| SecretsError::InvalidContent { path: path.to_owned(), what };
+    let text = read_file(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let found =
-        found.map_err(|error| useless(format!("has a certificate that is not PEM ({error})")))?;
+        found.map_err(|error| invalid(format!("has a certificate that is not PEM ({error})")))?;
     if found.is_empty() {
-        return Err(useless("has no certificate in PEM form".to_owned()));
+        return Err(invalid("has no certificate in PEM form".to_owned()));
     }
     Ok(found)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, SecretsError> {
+fn read_file(path: &Path) -> Result<Vec<u8>, SecretsError> {
     fs::read(path).map_err(|source| SecretsError::Unreadable { path: path.to_owned(), source })
 }
 
@@ -219,8 +221,8 @@ fn read(path: &Path) -> Result<Vec<u8>, SecretsError> {
 mod tests {
     use super::*;
 
-    fn with(tokens: &[&str]) -> Secrets {
-        Secrets {
+    fn with_tokens(tokens: &[&str]) -> ListenerSecrets {
+        ListenerSecrets {
             client_cas: Vec::new(),
             tokens: Some(tokens.iter().map(|t| (*t).to_owned()).collect()),
             tls: None,
@@ -228,10 +230,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_token_of_the_list_admits() {
-        let secrets = with(&["0123456789abcdef", "fedcba9876543210"]);
+    fn only_listed_tokens_are_authorized() {
+        let secrets = with_tokens(&["0123456789abcdef", "fedcba9876543210"]);
         for good in ["Bearer 0123456789abcdef", "bearer fedcba9876543210"] {
-            assert!(secrets.admit(Some(good.as_bytes())), "{good}");
+            assert!(secrets.is_authorized(Some(good.as_bytes())), "{good}");
         }
         for bad in [
             "Bearer 0123456789abcdee",
@@ -242,10 +244,12 @@ mod tests {
             "0123456789abcdef",
             "",
         ] {
-            assert!(!secrets.admit(Some(bad.as_bytes())), "{bad}");
+            assert!(!secrets.is_authorized(Some(bad.as_bytes())), "{bad}");
         }
-        assert!(!secrets.admit(None));
-        assert!(Secrets { client_cas: Vec::new(), tokens: None, tls: None }.admit(None));
+        assert!(!secrets.is_authorized(None));
+        assert!(
+            ListenerSecrets { client_cas: Vec::new(), tokens: None, tls: None }.is_authorized(None)
+        );
     }
 
     #[test]
@@ -254,10 +258,13 @@ mod tests {
         let path = dir.path().join("token");
         for text in ["", "\n\n", "short\n", "0123456789abcdef 0\n", "0123456789abcdef\nshort"] {
             fs::write(&path, text).unwrap();
-            assert!(tokens(&path).is_err(), "{text:?}");
+            assert!(read_tokens(&path).is_err(), "{text:?}");
         }
         fs::write(&path, "\n0123456789abcdef\nfedcba9876543210\n").unwrap();
-        assert_eq!(tokens(&path).unwrap().len(), 2);
-        assert!(matches!(tokens(&dir.path().join("no")), Err(SecretsError::Unreadable { .. })));
+        assert_eq!(read_tokens(&path).unwrap().len(), 2);
+        assert!(matches!(
+            read_tokens(&dir.path().join("no")),
+            Err(SecretsError::Unreadable { .. })
+        ));
     }
 }

@@ -18,95 +18,95 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{
-    handler::Handler,
+    handler::LockHandler,
     http,
-    secrets::Secrets,
-    view::{self, Viewer},
+    secrets::ListenerSecrets,
+    view::{self, FleetViewer},
 };
 
 /// The connection limit and timeouts of a hub listener.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ServerLimits {
     /// Maximum number of concurrent connections; further ones wait to be accepted.
-    pub connections: usize,
+    pub max_connections: usize,
     /// The timeout for each of the TLS handshake, a request's headers (also those of the next
     /// request on a keep-alive connection) and its body.
-    pub patience: Duration,
+    pub read_timeout: Duration,
     /// How long requests in progress may take to finish when the hub shuts down.
-    pub farewell: Duration,
+    pub shutdown_timeout: Duration,
 }
 
-impl Default for Limits {
+impl Default for ServerLimits {
     fn default() -> Self {
         Self {
-            connections: 1024,
-            patience: Duration::from_secs(30),
-            farewell: Duration::from_secs(10),
+            max_connections: 1024,
+            read_timeout: Duration::from_secs(30),
+            shutdown_timeout: Duration::from_secs(10),
         }
     }
 }
 
 /// The service that a hub listener provides.
 #[derive(Clone, Debug)]
-pub enum Site {
+pub enum ListenerService {
     /// The FleetLock API.
-    Lock(Arc<Handler>),
+    Lock(Arc<LockHandler>),
     /// The read-only web page and the fleet's metrics.
-    View(Arc<Viewer>),
+    View(Arc<FleetViewer>),
 }
 
-impl From<Handler> for Site {
-    fn from(handler: Handler) -> Self {
+impl From<LockHandler> for ListenerService {
+    fn from(handler: LockHandler) -> Self {
         Self::Lock(Arc::new(handler))
     }
 }
 
-impl From<Viewer> for Site {
-    fn from(viewer: Viewer) -> Self {
+impl From<FleetViewer> for ListenerService {
+    fn from(viewer: FleetViewer) -> Self {
         Self::View(Arc::new(viewer))
     }
 }
 
 /// One listening socket of the hub, with the service that it provides.
 #[derive(Debug)]
-pub struct Server {
+pub struct HubServer {
     listener: TcpListener,
-    site: Site,
-    secrets: watch::Receiver<Arc<Secrets>>,
-    limits: Limits,
+    site: ListenerService,
+    secrets: watch::Receiver<Arc<ListenerSecrets>>,
+    limits: ServerLimits,
 }
 
-impl Server {
+impl HubServer {
     /// Listens at `address`. `secrets` may change on reload; each request is checked against the
     /// latest value.
     pub async fn bind(
         address: SocketAddr,
-        site: impl Into<Site>,
-        secrets: watch::Receiver<Arc<Secrets>>,
-        limits: Limits,
+        site: impl Into<ListenerService>,
+        secrets: watch::Receiver<Arc<ListenerSecrets>>,
+        limits: ServerLimits,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
         Ok(Self { listener, site: site.into(), secrets, limits })
     }
 
     /// Returns the local address that the server listens on.
-    pub fn address(&self) -> io::Result<SocketAddr> {
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
     /// Serves until `stop` completes, then stops accepting connections and lets requests in
     /// progress finish.
     pub async fn run(self, stop: impl Future<Output = ()>) {
-        let places = Arc::new(Semaphore::new(self.limits.connections));
+        let permits = Arc::new(Semaphore::new(self.limits.max_connections));
         let graceful = GracefulShutdown::new();
         let mut stop = std::pin::pin!(stop);
         loop {
             let accepted = tokio::select! {
-                accepted = self.accept(&places) => accepted,
+                accepted = self.accept(&permits) => accepted,
                 () = &mut stop => break,
             };
             match accepted {
-                Ok((stream, place)) => self.welcome(stream, place, &graceful),
+                Ok((stream, permit)) => self.spawn_connection(stream, permit, &graceful),
                 Err(error) => {
                     // Most likely out of file descriptors; give other connections time to finish.
                     warn!("cannot accept a connection: {error}");
@@ -115,52 +115,61 @@ impl Server {
             }
         }
         drop(self.listener);
-        if timeout(self.limits.farewell, graceful.shutdown()).await.is_err() {
+        if timeout(self.limits.shutdown_timeout, graceful.shutdown()).await.is_err() {
             warn!("some requests did not finish before the shutdown timeout");
         }
     }
 
     async fn accept(
         &self,
-        places: &Arc<Semaphore>,
+        permits: &Arc<Semaphore>,
     ) -> io::Result<(TcpStream, OwnedSemaphorePermit)> {
-        let place = Arc::clone(places).acquire_owned().await.map_err(io::Error::other)?;
+        let permit = Arc::clone(permits).acquire_owned().await.map_err(io::Error::other)?;
         let (stream, _from) = self.listener.accept().await?;
-        Ok((stream, place))
+        Ok((stream, permit))
     }
 
-    fn welcome(&self, stream: TcpStream, place: OwnedSemaphorePermit, graceful: &GracefulShutdown) {
+    fn spawn_connection(
+        &self,
+        stream: TcpStream,
+        permit: OwnedSemaphorePermit,
+        graceful: &GracefulShutdown,
+    ) {
         // A lock request and its response are one small packet each, so disable Nagle's algorithm.
         let _ = stream.set_nodelay(true);
         let (site, secrets) = (self.site.clone(), self.secrets.clone());
         let at_accept = Arc::clone(&secrets.borrow());
-        let (patience, watcher) = (self.limits.patience, graceful.watcher());
+        let (read_timeout, watcher) = (self.limits.read_timeout, graceful.watcher());
         // Box the future: a tokio task is an aligned allocation, which glibc reuses badly. Large
         // tasks leave a hole in the heap next to each record that the hub keeps.
         tokio::spawn(Box::pin(async move {
-            let _place = place;
+            let _permit = permit;
             let Some(tls) = at_accept.tls.clone() else {
-                return converse(stream, site, at_accept, secrets, patience, watcher).await;
+                return serve_connection(stream, site, at_accept, secrets, read_timeout, watcher)
+                    .await;
             };
-            match timeout(patience, tls.accept(stream)).await {
+            match timeout(read_timeout, tls.accept(stream)).await {
                 Ok(Ok(stream)) => {
-                    converse(stream, site, at_accept, secrets, patience, watcher).await;
+                    serve_connection(stream, site, at_accept, secrets, read_timeout, watcher).await;
                 }
                 Ok(Err(error)) => debug!("TLS handshake failed: {error}"),
                 Err(_) => {
-                    debug!("TLS handshake timed out after {}", duration(patience, Precision::Exact));
+                    debug!(
+                        "TLS handshake timed out after {}",
+                        duration(read_timeout, Precision::Exact)
+                    );
                 }
             }
         }));
     }
 }
 
-async fn converse<S>(
+async fn serve_connection<S>(
     stream: S,
-    site: Site,
-    at_accept: Arc<Secrets>,
-    secrets: watch::Receiver<Arc<Secrets>>,
-    patience: Duration,
+    site: ListenerService,
+    at_accept: Arc<ListenerSecrets>,
+    secrets: watch::Receiver<Arc<ListenerSecrets>>,
+    read_timeout: Duration,
     watcher: hyper_util::server::graceful::Watcher,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -174,10 +183,10 @@ async fn converse<S>(
                 return Err(io::Error::other("the TLS settings have changed"));
             }
             Ok(match site {
-                Site::Lock(handler) => {
-                    Box::pin(http::serve(handler, secrets, patience, request)).await
+                ListenerService::Lock(handler) => {
+                    Box::pin(http::serve(handler, secrets, read_timeout, request)).await
                 }
-                Site::View(viewer) => {
+                ListenerService::View(viewer) => {
                     Box::pin(view::serve(&viewer, &secrets, request.into_parts().0)).await
                 }
             })
@@ -185,7 +194,7 @@ async fn converse<S>(
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(patience)
+        .header_read_timeout(read_timeout)
         .max_buf_size(64 * 1024)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = watcher.watch(connection).await {

@@ -7,23 +7,23 @@ use lockkeeper_host::node;
 
 use super::{
     SlotStore,
-    etcd::{Access, EtcdStore},
-    fleetlock::{FleetLockStore, Server},
+    etcd::{EtcdAccess, EtcdStore},
+    fleetlock::{FleetLockServer, FleetLockStore},
     local::LocalStore,
 };
 
 /// Creates the lock store for the configured strategy. `dir` is the directory for local state
 /// files.
 #[must_use]
-pub fn store(settings: &Settings, dir: &Path) -> SlotStore {
+pub fn store_from_settings(settings: &Settings, dir: &Path) -> SlotStore {
     match settings.strategy {
         Strategy::EtcdLock => {
-            let store = EtcdStore::new(&Access::from(&settings.etcd), &settings.etcd.prefix);
-            SlotStore::Etcd(store.with_quarantine(settings.lock.quarantine()))
+            let store = EtcdStore::new(&EtcdAccess::from(&settings.etcd), &settings.etcd.prefix);
+            SlotStore::Etcd(store.with_quarantine(settings.lock.quarantine_limit()))
         }
         Strategy::FleetLock => {
             let server = settings.fleet_lock.clone();
-            let store = FleetLockStore::new(&Server {
+            let store = FleetLockStore::new(&FleetLockServer {
                 url: server.url,
                 token_file: server.token_file,
                 ca_file: server.ca_file,
@@ -31,11 +31,11 @@ pub fn store(settings: &Settings, dir: &Path) -> SlotStore {
                 timeout: server.timeout,
                 interval: server.interval,
             });
-            let store = store.noting(dir);
+            let store = store.with_state_dir(dir);
             // The Zincati id is derived from the machine id, without which the agent does not
             // start.
             SlotStore::FleetLock(match node::zincati_id() {
-                Ok(id) => store.known_elsewhere_as(id),
+                Ok(id) => store.with_third_party_id(id),
                 Err(_) => store,
             })
         }

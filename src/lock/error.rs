@@ -1,23 +1,23 @@
 //! The error type shared by all lock stores.
 
-use lockkeeper_core::lock::semaphore::Refusal;
+use lockkeeper_core::lock::semaphore::SemaphoreRefusal;
 
 /// Why a request to the lock store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The store cannot be reached, or has no quorum. The outcome of a write is unknown.
-    #[error("{what}")]
+    #[error("{message}")]
     Unreachable {
         /// The store's endpoint and a short cause.
-        what: String,
+        message: String,
     },
     /// The store responds but cannot be used: it is not etcd, has a newer schema, or denies access.
-    #[error("{what}")]
+    #[error("{message}")]
     Unusable {
         /// Describes the problem and how to fix it.
-        what: String,
+        message: String,
     },
     /// The semaphore's rules forbid the request.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] SemaphoreRefusal),
 }

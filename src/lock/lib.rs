@@ -12,19 +12,19 @@ use std::{
 
 pub use self::{
     error::StoreError,
-    stored::{Token, parse_slots},
+    stored::{FencingToken, parse_slots},
 };
-use self::{etcd::QuorumError, poll::Polled};
+use self::{etcd::QuorumError, poll::PollOutcome};
 pub use lockkeeper_core::fleet::record::NodeRecord;
 use lockkeeper_core::{
-    fleet::missed::{Missed, Silence},
+    fleet::missing::{MissingMachines, Silence},
     lock::{
-        change::Change,
-        history::Entry,
-        quorum::{Aside, Cluster},
-        semaphore::{Holder, SlotsView, Views},
+        change::SemaphoreChange,
+        history::HistoryEntry,
+        quorum::{EtcdCluster, LeadershipHandover},
+        semaphore::{GroupView, GroupViews, Holder},
     },
-    packages::canary::Verified,
+    packages::canary::CanaryRecord,
     workloads::health::Evidence,
 };
 
@@ -64,12 +64,12 @@ impl SlotStore {
         &self,
         groups: &[String],
         claim: &Holder,
-        seen: impl Fn(Result<Views, StoreError>),
-    ) -> Result<Token, StoreError> {
+        on_update: impl Fn(Result<GroupViews, StoreError>),
+    ) -> Result<FencingToken, StoreError> {
         match self {
-            Self::Etcd(store) => store.acquire(groups, claim, seen).await,
-            Self::Local(store) => store.acquire(groups, claim, seen).await,
-            Self::FleetLock(store) => store.acquire(groups, claim, seen).await,
+            Self::Etcd(store) => store.acquire(groups, claim, on_update).await,
+            Self::Local(store) => store.acquire(groups, claim, on_update).await,
+            Self::FleetLock(store) => store.acquire(groups, claim, on_update).await,
         }
     }
 
@@ -77,30 +77,30 @@ impl SlotStore {
     /// slot. Returns the fencing token if the node already holds a slot in any of the groups.
     ///
     /// After an error, the node may or may not still be queued or hold a slot.
-    pub async fn leave(
+    pub async fn leave_queues(
         &self,
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<Token>, StoreError> {
+    ) -> Result<Option<FencingToken>, StoreError> {
         match self {
-            Self::Etcd(store) => store.leave(groups, node, nonce).await,
-            Self::Local(store) => store.leave(groups, node, nonce),
-            Self::FleetLock(store) => store.leave(groups, node, nonce).await,
+            Self::Etcd(store) => store.leave_queues(groups, node, nonce).await,
+            Self::Local(store) => store.leave_queues(groups, node, nonce),
+            Self::FleetLock(store) => store.leave_queues(groups, node, nonce).await,
         }
     }
 
     /// Returns the fencing token if the node holds a lock slot in all `groups`.
-    pub async fn held(
+    pub async fn held_token(
         &self,
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<Token>, StoreError> {
+    ) -> Result<Option<FencingToken>, StoreError> {
         match self {
-            Self::Etcd(store) => store.held(groups, node, nonce).await,
-            Self::Local(store) => store.held(groups, node, nonce),
-            Self::FleetLock(store) => store.held(),
+            Self::Etcd(store) => store.held_token(groups, node, nonce).await,
+            Self::Local(store) => store.held_token(groups, node, nonce),
+            Self::FleetLock(store) => store.held_token(),
         }
     }
 
@@ -134,11 +134,11 @@ impl SlotStore {
         group: &str,
         claim: &Holder,
         ttl: Duration,
-    ) -> Result<Polled, StoreError> {
+    ) -> Result<PollOutcome, StoreError> {
         match self {
             Self::Etcd(store) => store.poll(group, claim, ttl).await,
             Self::Local(store) => store.poll(group, claim, ttl),
-            Self::FleetLock(store) => Err(store.cannot("poll on behalf of other clients")),
+            Self::FleetLock(store) => Err(store.unsupported("poll on behalf of other clients")),
         }
     }
 
@@ -146,7 +146,7 @@ impl SlotStore {
     /// [`SlotStore::release`]. Returns whether the claim held a slot.
     ///
     /// Succeeds without a write if there is nothing to remove. Safe to retry after an error.
-    pub async fn depart(
+    pub async fn end_polled_claim(
         &self,
         group: &str,
         node: &str,
@@ -154,14 +154,14 @@ impl SlotStore {
         settle: Duration,
     ) -> Result<bool, StoreError> {
         match self {
-            Self::Etcd(store) => store.depart(group, node, nonce, settle).await,
-            Self::Local(store) => store.depart(group, node, nonce, settle),
-            Self::FleetLock(store) => Err(store.cannot("poll on behalf of other clients")),
+            Self::Etcd(store) => store.end_polled_claim(group, node, nonce, settle).await,
+            Self::Local(store) => store.end_polled_claim(group, node, nonce, settle),
+            Self::FleetLock(store) => Err(store.unsupported("poll on behalf of other clients")),
         }
     }
 
     /// Returns a consistent snapshot of the semaphores and complete queues of `groups`.
-    pub async fn view(&self, groups: &[String]) -> Result<Views, StoreError> {
+    pub async fn view(&self, groups: &[String]) -> Result<GroupViews, StoreError> {
         match self {
             Self::Etcd(store) => store.view(groups).await,
             Self::Local(store) => store.view(groups),
@@ -182,27 +182,35 @@ impl SlotStore {
     ///
     /// # Errors
     /// `Refused` if the semaphore's rules forbid the change.
-    pub async fn admin(&self, group: &str, change: &Change) -> Result<SlotsView, StoreError> {
+    pub async fn apply_change(
+        &self,
+        group: &str,
+        change: &SemaphoreChange,
+    ) -> Result<GroupView, StoreError> {
         match self {
-            Self::Etcd(store) => store.admin(group, change).await,
-            Self::Local(store) => store.admin(group, change),
-            Self::FleetLock(store) => store.admin(group, change).await,
+            Self::Etcd(store) => store.apply_change(group, change).await,
+            Self::Local(store) => store.apply_change(group, change),
+            Self::FleetLock(store) => store.apply_change(group, change).await,
         }
     }
 
     /// Halts `group` on behalf of a slot holder whose update has failed. If the store does not
     /// support halts, the node keeps its slot instead, until an administrator runs `rebootctl
     /// resume` on that node. Safe to retry after an error.
-    pub async fn halt_after_failure(&self, group: &str, change: &Change) -> Result<(), StoreError> {
+    pub async fn halt_after_failure(
+        &self,
+        group: &str,
+        change: &SemaphoreChange,
+    ) -> Result<(), StoreError> {
         match self {
-            Self::Etcd(_) | Self::Local(_) => self.admin(group, change).await.map(drop),
+            Self::Etcd(_) | Self::Local(_) => self.apply_change(group, change).await.map(drop),
             Self::FleetLock(store) => store.halt_after_failure(group, change).await,
         }
     }
 
     /// Returns the lock history of `group`, oldest entry first. etcd keeps entries for 30 days; a
     /// local store keeps the latest 500.
-    pub async fn history(&self, group: &str) -> Result<Vec<Entry>, StoreError> {
+    pub async fn history(&self, group: &str) -> Result<Vec<HistoryEntry>, StoreError> {
         match self {
             Self::Etcd(store) => store.history(group).await,
             Self::Local(store) => store.history(group),
@@ -214,33 +222,33 @@ impl SlotStore {
     /// as alive until the last clone of this store is dropped.
     ///
     /// If several machines use this node id, returns their host names.
-    pub async fn publish(
+    pub async fn publish_record(
         &self,
         node: &str,
         record: &NodeRecord,
     ) -> Result<Vec<String>, StoreError> {
         match self {
-            Self::Etcd(store) => store.publish(node, record).await,
-            Self::Local(store) => store.publish(node, record).map(|()| Vec::new()),
-            Self::FleetLock(store) => store.publish(node, Some(record)).await,
+            Self::Etcd(store) => store.publish_record(node, record).await,
+            Self::Local(store) => store.publish_record(node, record).map(|()| Vec::new()),
+            Self::FleetLock(store) => store.publish_record(node, Some(record)).await,
         }
     }
 
     /// Waits until the node's record must be published again, because the store has lost it (after
     /// being set up from scratch) or because the node's address has changed. Cancel-safe.
-    pub async fn forgotten(&self) {
+    pub async fn wait_until_record_stale(&self) {
         match self {
-            Self::Etcd(store) => store.forgotten().await,
+            Self::Etcd(store) => store.wait_until_record_stale().await,
             Self::Local(_) | Self::FleetLock(_) => std::future::pending().await,
         }
     }
 
     /// Returns the status records of all nodes, by node id.
-    pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
+    pub async fn node_records(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
         match self {
-            Self::Etcd(store) => store.nodes().await,
-            Self::Local(store) => store.nodes(),
-            Self::FleetLock(store) => Err(store.cannot("list other machines")),
+            Self::Etcd(store) => store.node_records().await,
+            Self::Local(store) => store.node_records(),
+            Self::FleetLock(store) => Err(store.unsupported("list other machines")),
         }
     }
 
@@ -250,53 +258,56 @@ impl SlotStore {
         &self,
         group: &str,
         node: &str,
-        verified: &Verified,
+        verified: &CanaryRecord,
     ) -> Result<(), StoreError> {
         match self {
             Self::Etcd(store) => store.publish_verified(group, node, verified).await,
-            Self::Local(_) | Self::FleetLock(_) => Err(no_canaries()),
+            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported()),
         }
     }
 
     /// Returns the package versions that each canary in `group` has verified. An unreadable entry
     /// causes an error instead of being skipped. Supported only by etcd.
-    pub async fn verified(&self, group: &str) -> Result<Vec<Verified>, StoreError> {
+    pub async fn verified_packages(&self, group: &str) -> Result<Vec<CanaryRecord>, StoreError> {
         match self {
-            Self::Etcd(store) => store.verified(group).await,
-            Self::Local(_) | Self::FleetLock(_) => Err(no_canaries()),
+            Self::Etcd(store) => store.verified_packages(group).await,
+            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported()),
         }
     }
 
     /// Returns whether any canary that has verified packages for `group` has sent a heartbeat
     /// within the last minute.
-    pub async fn has_canary(&self, group: &str) -> Result<bool, StoreError> {
+    pub async fn has_live_canary(&self, group: &str) -> Result<bool, StoreError> {
         match self {
-            Self::Etcd(store) => store.has_canary(group).await,
-            Self::Local(_) | Self::FleetLock(_) => Err(no_canaries()),
+            Self::Etcd(store) => store.has_live_canary(group).await,
+            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported()),
         }
     }
 
     /// Returns the nodes whose agent has sent a heartbeat within the last minute.
-    pub async fn alive(&self) -> Result<BTreeSet<String>, StoreError> {
+    pub async fn alive_nodes(&self) -> Result<BTreeSet<String>, StoreError> {
         match self {
-            Self::Etcd(store) => store.alive().await,
-            Self::Local(store) => Ok(store.nodes()?.into_keys().collect()),
+            Self::Etcd(store) => store.alive_nodes().await,
+            Self::Local(store) => Ok(store.node_records()?.into_keys().collect()),
             Self::FleetLock(_) => Ok(BTreeSet::new()),
         }
     }
 
     /// Finds the nodes without a heartbeat, and how long each has been missing. Returns `None` if
     /// any agent has already scanned within `interval`, or if the store has no heartbeats.
-    pub async fn missed(&self, every: Duration) -> Result<Option<Missed>, StoreError> {
+    pub async fn scan_missing_nodes(
+        &self,
+        interval: Duration,
+    ) -> Result<Option<MissingMachines>, StoreError> {
         match self {
-            Self::Etcd(store) => store.missed(every).await,
+            Self::Etcd(store) => store.scan_missing_nodes(interval).await,
             Self::Local(_) | Self::FleetLock(_) => Ok(None),
         }
     }
 
     /// Frees a missing node's lock slots in `groups`, and returns whether it did. A node that has
     /// reported since the scan that produced `silence` keeps its slots.
-    pub async fn free(
+    pub async fn free_missing_node_slots(
         &self,
         groups: &[String],
         node: &str,
@@ -304,7 +315,9 @@ impl SlotStore {
         (by, reason): (&str, &str),
     ) -> Result<bool, StoreError> {
         match self {
-            Self::Etcd(store) => store.free(groups, node, silence, (by, reason)).await,
+            Self::Etcd(store) => {
+                store.free_missing_node_slots(groups, node, silence, (by, reason)).await
+            }
             Self::Local(_) | Self::FleetLock(_) => Ok(false),
         }
     }
@@ -314,30 +327,38 @@ impl SlotStore {
     ///
     /// A node that is not yet marked as down is only marked, so that load balancers notice; the
     /// next call deletes it.
-    pub async fn forget(&self, node: &str, silence: &Silence) -> Result<bool, StoreError> {
+    pub async fn forget_missing_node(
+        &self,
+        node: &str,
+        silence: &Silence,
+    ) -> Result<bool, StoreError> {
         match self {
-            Self::Etcd(store) => store.forget(node, silence).await,
+            Self::Etcd(store) => store.forget_missing_node(node, silence).await,
             Self::Local(_) | Self::FleetLock(_) => Ok(true),
         }
     }
 
     /// Runs both steps of [`Self::forget_missing_node`], with a short pause in which load balancers
     /// can notice that the node is down.
-    pub async fn forget_at_once(&self, node: &str, silence: &Silence) -> Result<bool, StoreError> {
+    pub async fn forget_missing_node_now(
+        &self,
+        node: &str,
+        silence: &Silence,
+    ) -> Result<bool, StoreError> {
         match self {
-            Self::Etcd(store) => store.forget_at_once(node, silence).await,
+            Self::Etcd(store) => store.forget_missing_node_now(node, silence).await,
             Self::Local(_) | Self::FleetLock(_) => Ok(true),
         }
     }
 
     /// Removes this machine's record and heartbeat after its agent has stopped. Does not release a
     /// lock slot that the machine holds.
-    pub async fn say_goodbye(&self, node: &str) -> Result<(), StoreError> {
+    pub async fn deregister_node(&self, node: &str) -> Result<(), StoreError> {
         match self {
-            Self::Etcd(store) => store.say_goodbye(node).await,
+            Self::Etcd(store) => store.deregister_node(node).await,
             Self::Local(_) => Ok(()),
             // Ignore errors: a leftover record blocks no other node, and expires.
-            Self::FleetLock(store) => store.publish(node, None).await.map(drop).or(Ok(())),
+            Self::FleetLock(store) => store.publish_record(node, None).await.map(drop).or(Ok(())),
         }
     }
 
@@ -352,17 +373,20 @@ impl SlotStore {
 
     /// Returns the state of the etcd cluster as seen from the machine with `own_addresses`, or
     /// `None` if the store is not etcd.
-    pub async fn cluster(&self, own_addresses: &[IpAddr]) -> Result<Option<Cluster>, QuorumError> {
+    pub async fn cluster_status(
+        &self,
+        own_addresses: &[IpAddr],
+    ) -> Result<Option<EtcdCluster>, QuorumError> {
         match self {
-            Self::Etcd(store) => store.cluster(own_addresses).await.map(Some),
+            Self::Etcd(store) => store.cluster_status(own_addresses).await.map(Some),
             Self::Local(_) | Self::FleetLock(_) => Ok(None),
         }
     }
 
     /// Returns whether an etcd member runs on the machine with `own_addresses`.
-    pub async fn member_here(&self, own_addresses: &[IpAddr]) -> Result<bool, QuorumError> {
-        match self.cluster(own_addresses).await? {
-            Some(cluster) => cluster.carries_member().map_err(QuorumError::PlaceUnknown),
+    pub async fn has_local_member(&self, own_addresses: &[IpAddr]) -> Result<bool, QuorumError> {
+        match self.cluster_status(own_addresses).await? {
+            Some(cluster) => cluster.has_local_member().map_err(QuorumError::PlaceUnknown),
             None => Ok(false),
         }
     }
@@ -370,26 +394,29 @@ impl SlotStore {
     /// Moves etcd's leadership to another member if the leader runs on the machine with
     /// `own_addresses`, which is about to go down. Otherwise etcd would elect a new leader by
     /// itself, but more slowly.
-    pub async fn step_aside(&self, own_addresses: &[IpAddr]) -> Result<Aside, QuorumError> {
+    pub async fn transfer_leadership(
+        &self,
+        own_addresses: &[IpAddr],
+    ) -> Result<LeadershipHandover, QuorumError> {
         match self {
-            Self::Etcd(store) => store.step_aside(own_addresses).await,
-            Self::Local(_) | Self::FleetLock(_) => Ok(Aside::default()),
+            Self::Etcd(store) => store.transfer_leadership(own_addresses).await,
+            Self::Local(_) | Self::FleetLock(_) => Ok(LeadershipHandover::default()),
         }
     }
 
     /// Checks that all voting etcd members are healthy. A machine that hosts a member waits for
     /// this before it releases its lock slot; for other machines the check passes.
-    pub async fn all_well(&self, own_addresses: &[IpAddr]) -> Result<(), QuorumError> {
-        match self.cluster(own_addresses).await? {
-            Some(cluster) => cluster.all_well().map_err(QuorumError::Unhealthy),
+    pub async fn check_voters_healthy(&self, own_addresses: &[IpAddr]) -> Result<(), QuorumError> {
+        match self.cluster_status(own_addresses).await? {
+            Some(cluster) => cluster.check_health().map_err(QuorumError::Unhealthy),
             None => Ok(()),
         }
     }
 }
 
-fn no_canaries() -> StoreError {
-    let what = "canaries need a lock in etcd (strategy = \"etcd-lock\")".to_owned();
-    StoreError::Unusable { what }
+fn canaries_unsupported() -> StoreError {
+    let message = "canaries need a lock in etcd (strategy = \"etcd-lock\")".to_owned();
+    StoreError::Unusable { message }
 }
 
 #[cfg(test)]
@@ -397,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newer_schema_is_refused_before_the_rest_is_read() {
+    fn newer_schema_is_refused_before_parsing_the_value() {
         let error = parse_slots(br#"{"schema":2,"slots":[]}"#, "/k").unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -406,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_semaphore_is_unusable() {
+    fn invalid_semaphore_value_is_reported_as_unusable() {
         for bytes in [&b""[..], b"hello", b"[]", b"{}", br#"{"schema":1}"#] {
             let error = parse_slots(bytes, "/k").unwrap_err();
             assert!(matches!(error, StoreError::Unusable { .. }), "{error}");

@@ -6,20 +6,20 @@ use std::{sync::Arc, time::Duration};
 use lockkeeper_core::{
     fleet::{
         duplicates,
-        overview::{Fleet, Machine},
-        record::Relayed,
+        overview::{Fleet, FleetMachine},
+        record::RelayedRecord,
     },
     lock::{
-        change::{AdminOp, Change},
-        history::Entry,
-        overdue::Overdue,
-        semaphore::Views,
+        change::{AdminOp, SemaphoreChange},
+        history::HistoryEntry,
+        overdue::OverdueTracker,
+        semaphore::GroupViews,
     },
 };
 use lockkeeper_host::clock;
 use tracing::warn;
 
-use super::{SlotStore, error::StoreError, fleetlock::wire::NONCE};
+use super::{SlotStore, error::StoreError, fleetlock::wire::FLEET_LOCK_NONCE};
 
 impl SlotStore {
     /// Reads all machines and all lock groups of the fleet.
@@ -33,46 +33,56 @@ impl SlotStore {
                     .map(|clients| clients.machines(clock::wall()))
                     .unwrap_or_default();
                 machines.extend(
-                    store.nodes()?.into_iter().map(|(id, record)| (id, Machine::heard(record))),
+                    store
+                        .node_records()?
+                        .into_iter()
+                        .map(|(id, record)| (id, FleetMachine::reporting(record))),
                 );
                 Fleet { machines, ..Fleet::default() }
             }
         };
-        Ok(Fleet { groups: self.locks().await?, ..fleet })
+        Ok(Fleet { groups: self.view_all_groups().await?, ..fleet })
     }
 
     /// Reads all lock groups. Unlike [`Self::fleet`], this stays cheap in a large fleet.
-    pub async fn locks(&self) -> Result<Views, StoreError> {
+    pub async fn view_all_groups(&self) -> Result<GroupViews, StoreError> {
         Box::pin(self.view(&self.groups().await?)).await
     }
 
     /// Returns the entries in the lock history of `group` that concern `node`, oldest first.
-    pub async fn history_of(&self, group: &str, node: &str) -> Result<Vec<Entry>, StoreError> {
+    pub async fn node_history(
+        &self,
+        group: &str,
+        node: &str,
+    ) -> Result<Vec<HistoryEntry>, StoreError> {
         if let Self::Etcd(store) = self {
-            return store.history_of(group, node).await;
+            return store.node_history(group, node).await;
         }
         Ok(self.history(group).await?.into_iter().filter(|entry| entry.node == node).collect())
     }
 
     /// Stores the status record of a hub's client for 30 days. If several machines use the client's
     /// node id, returns their host names.
-    pub async fn relay(&self, mut relayed: Relayed) -> Result<Vec<String>, StoreError> {
-        let previous = self.client(&relayed.node).await?.map(|previous| previous.record);
+    pub async fn store_client_record(
+        &self,
+        mut relayed: RelayedRecord,
+    ) -> Result<Vec<String>, StoreError> {
+        let previous = self.client_record(&relayed.node).await?.map(|previous| previous.record);
         relayed.record =
             Arc::new(duplicates::with_earlier_writers(&relayed.record, previous.as_deref()));
-        let names = duplicates::names(&relayed.record);
+        let names = duplicates::duplicate_names(&relayed.record);
         match self {
-            Self::Etcd(store) => store.relay(&relayed).await,
-            Self::Local(store) => store.clients().map_or(Ok(()), |clients| clients.keep(relayed)),
-            Self::FleetLock(store) => Err(store.cannot("store the records of other machines")),
+            Self::Etcd(store) => store.store_client_record(&relayed).await,
+            Self::Local(store) => store.clients().map_or(Ok(()), |clients| clients.insert(relayed)),
+            Self::FleetLock(store) => Err(store.unsupported("store the records of other machines")),
         }?;
         Ok(names)
     }
 
     /// Returns the status record of a hub's client. Only lockkeeper's own agents send such records.
-    pub async fn client(&self, node: &str) -> Result<Option<Relayed>, StoreError> {
+    pub async fn client_record(&self, node: &str) -> Result<Option<RelayedRecord>, StoreError> {
         match self {
-            Self::Etcd(store) => store.client(node).await,
+            Self::Etcd(store) => store.client_record(node).await,
             Self::Local(store) => Ok(store.clients().and_then(|clients| clients.get(node))),
             Self::FleetLock(_) => Ok(None),
         }
@@ -83,25 +93,26 @@ impl SlotStore {
         match self {
             Self::Etcd(store) => store.forget_client(node).await,
             Self::Local(store) => store.clients().map_or(Ok(()), |clients| clients.forget(node)),
-            Self::FleetLock(store) => Err(store.cannot("store the records of other machines")),
+            Self::FleetLock(store) => Err(store.unsupported("store the records of other machines")),
         }
     }
 
     /// Sets `expected_secs` for slot holders that are FleetLock clients, because that protocol
     /// cannot transmit it. Uses the time in the client's status record, or else `default`.
-    pub async fn expect_of_clients(
+    pub async fn fill_expected_hold_times(
         &self,
-        views: &mut Views,
+        views: &mut GroupViews,
         default: Duration,
     ) -> Result<(), StoreError> {
         let holders = views.values_mut().flat_map(|view| view.slots.holders.iter_mut());
         let clients: Vec<_> =
-            holders.filter(|holder| holder.nonce == NONCE && !holder.overdue).collect();
+            holders.filter(|holder| holder.nonce == FLEET_LOCK_NONCE && !holder.overdue).collect();
         for holder in clients {
-            let client = self.client(&holder.node).await?;
-            let own = client.and_then(|client| Some(client.record.report.as_ref()?.pace.expected));
+            let client = self.client_record(&holder.node).await?;
+            let reported_secs =
+                client.and_then(|client| Some(client.record.report.as_ref()?.timings.expected));
             holder.expected_secs =
-                own.filter(|secs| *secs > 0).map_or(default.as_secs(), u64::from);
+                reported_secs.filter(|secs| *secs > 0).map_or(default.as_secs(), u64::from);
         }
         Ok(())
     }
@@ -109,18 +120,18 @@ impl SlotStore {
     /// Marks the slot holders that `watch` finds overdue, both in the store and in `views`.
     pub async fn mark_overdue(
         &self,
-        views: &mut Views,
-        watch: &mut Overdue,
+        views: &mut GroupViews,
+        watch: &mut OverdueTracker,
         by: &str,
     ) -> Result<(), StoreError> {
-        for (group, holder) in watch.look(views, clock::mono()) {
+        for (group, holder) in watch.find_overdue(views, clock::mono()) {
             warn!(group, name = holder.name, "a lock slot holder is overdue");
-            let change = Change {
+            let change = SemaphoreChange {
                 op: AdminOp::MarkOverdue { node: holder.node, nonce: holder.nonce },
                 by: by.to_owned(),
                 reason: format!("expected to need {} s", holder.expected_secs),
             };
-            let view = Box::pin(self.admin(&group, &change)).await?;
+            let view = Box::pin(self.apply_change(&group, &change)).await?;
             views.insert(group, view);
         }
         Ok(())

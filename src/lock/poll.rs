@@ -3,20 +3,20 @@
 //! A polling client has a ticket in the same queue as other waiters. Each poll renews the ticket; a
 //! client that does not poll within the ticket's TTL loses its place.
 
-use lockkeeper_core::lock::semaphore::SlotsView;
+use lockkeeper_core::lock::semaphore::GroupView;
 
-use super::stored::Token;
+use super::stored::FencingToken;
 
 /// The result of one poll for a lock slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Polled {
+pub enum PollOutcome {
     /// The claim has just been granted a lock slot, or already held one.
-    Granted(Token),
+    Granted(FencingToken),
     /// The claim is waiting in the queue.
     Waiting {
         /// The number of tickets ahead of the poller's own.
         ahead: u64,
         /// The lock group's state. Its queue holds only the poller's own ticket.
-        view: SlotsView,
+        view: GroupView,
     },
 }

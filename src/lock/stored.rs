@@ -3,21 +3,25 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::lock::semaphore::{Holder, SCHEMA, Slots};
+use lockkeeper_core::lock::semaphore::{GroupSemaphore, Holder, SCHEMA};
 
 use super::error::StoreError;
 
 /// The fencing token of an acquired lock slot. In etcd, it is the revision of the transaction that
 /// granted the slot.
-pub type Token = i64;
+pub type FencingToken = i64;
 
 /// Returns `slots` with the `since` timestamp of `claim` advanced by `waited`, so that it shows the
 /// time of admission on the claimant's own clock.
-pub(super) fn dated(mut slots: Slots, claim: &Holder, waited: Duration) -> Slots {
+pub(super) fn with_admission_time(
+    mut slots: GroupSemaphore,
+    claim: &Holder,
+    waited: Duration,
+) -> GroupSemaphore {
     let waited = jiff::SignedDuration::try_from(waited).unwrap_or_default();
-    let same =
+    let is_claimant =
         |h: &&mut Holder| h.node == claim.node && h.nonce == claim.nonce && h.since == claim.since;
-    for holder in slots.holders.iter_mut().filter(same) {
+    for holder in slots.holders.iter_mut().filter(is_claimant) {
         holder.since = claim.since.checked_add(waited).unwrap_or(claim.since);
     }
     slots
@@ -25,28 +29,28 @@ pub(super) fn dated(mut slots: Slots, claim: &Holder, waited: Duration) -> Slots
 
 /// Parses a stored semaphore, and refuses a newer schema. `location` is the key or path for error
 /// messages.
-pub fn parse_slots(bytes: &[u8], place: &str) -> Result<Slots, StoreError> {
-    parse(bytes, place)
+pub fn parse_slots(bytes: &[u8], location: &str) -> Result<GroupSemaphore, StoreError> {
+    parse_versioned(bytes, location)
 }
 
 /// Parses a stored JSON value that has a `schema` field. A newer schema is refused, so that this
 /// version never overwrites fields that it does not know. `location` is the key or path for error
 /// messages.
-pub(super) fn parse<T: serde::de::DeserializeOwned>(
+pub(super) fn parse_versioned<T: serde::de::DeserializeOwned>(
     bytes: &[u8],
-    place: &str,
+    location: &str,
 ) -> Result<T, StoreError> {
     #[derive(serde::Deserialize)]
     struct Schema {
         schema: u32,
     }
-    let unusable = |what: String| StoreError::Unusable { what: format!("{place}: {what}") };
-    let not_ours = |cause| unusable(format!("not a valid lockkeeper value ({cause})"));
-    let Schema { schema } = serde_json::from_slice(bytes).map_err(not_ours)?;
+    let unusable = |cause: String| StoreError::Unusable { message: format!("{location}: {cause}") };
+    let invalid = |cause| unusable(format!("not a valid lockkeeper value ({cause})"));
+    let Schema { schema } = serde_json::from_slice(bytes).map_err(invalid)?;
     if schema > SCHEMA {
         return Err(unusable(format!(
             "written by a newer lockkeeper (schema {schema}, this version supports {SCHEMA}): upgrade lockkeeper on this machine"
         )));
     }
-    serde_json::from_slice(bytes).map_err(not_ours)
+    serde_json::from_slice(bytes).map_err(invalid)
 }

@@ -12,54 +12,55 @@ use tracing_subscriber::{
 };
 
 /// The log filter used when `LOCKKEEPER_LOG` is not set.
-pub(crate) const DEFAULT: &str = "info";
+pub(crate) const DEFAULT_FILTER: &str = "info";
 
 /// The logger could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// `LOCKKEEPER_LOG` does not contain a valid filter.
     #[error("LOCKKEEPER_LOG: \"{text}\" is not a log filter (try info, debug, lockkeeper=debug)")]
-    Filter {
+    InvalidFilter {
         /// The value of `LOCKKEEPER_LOG`.
         text: String,
         source: tracing_subscriber::filter::ParseError,
     },
     /// A global logger has already been installed.
     #[error("logging is already set up")]
-    Twice,
+    AlreadyInitialized,
 }
 
 /// Sets up logging for the whole program, with the filter in `LOCKKEEPER_LOG`.
 #[expect(clippy::disallowed_methods, reason = "these two variables are read only here")]
 pub fn init() -> Result<(), LogError> {
-    let filter = std::env::var("LOCKKEEPER_LOG").unwrap_or_else(|_| DEFAULT.to_owned());
-    let line = if std::env::var("JOURNAL_STREAM").is_ok() { Line::Journal } else { Line::Plain };
-    let subscriber = subscriber(&filter, line, std::io::stderr)?;
-    tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::Twice)
+    let filter = std::env::var("LOCKKEEPER_LOG").unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
+    let format =
+        if std::env::var("JOURNAL_STREAM").is_ok() { LogFormat::Journal } else { LogFormat::Plain };
+    let subscriber = build_subscriber(&filter, format, std::io::stderr)?;
+    tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::AlreadyInitialized)
 }
 
-fn subscriber<W>(
+fn build_subscriber<W>(
     filter: &str,
-    line: Line,
+    format: LogFormat,
     writer: W,
 ) -> Result<impl Subscriber + Send + Sync, LogError>
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
-    let filter: Targets = normalize(filter)
+    let filter: Targets = normalize_filter(filter)
         .parse()
-        .map_err(|source| LogError::Filter { text: filter.to_owned(), source })?;
+        .map_err(|source| LogError::InvalidFilter { text: filter.to_owned(), source })?;
     let lines = tracing_subscriber::fmt()
         .with_max_level(Level::TRACE)
         .with_ansi(false)
         .with_writer(writer)
-        .event_format(line);
+        .event_format(format);
     Ok(lines.finish().with(filter))
 }
 
 /// Drops empty directives from a log filter, and translates the module paths of version 0.1, which
 /// was a single crate.
-fn normalize(filter: &str) -> String {
+fn normalize_filter(filter: &str) -> String {
     let directives: Vec<&str> =
         filter.split(',').filter(|directive| !directive.is_empty()).collect();
     directives
@@ -72,12 +73,12 @@ fn normalize(filter: &str) -> String {
 
 /// Formats a log event as `message key=value`. The journal adds timestamps itself and treats each
 /// line as a separate entry, so every line gets its own priority prefix.
-enum Line {
+enum LogFormat {
     Journal,
     Plain,
 }
 
-impl<S, N> FormatEvent<S, N> for Line
+impl<S, N> FormatEvent<S, N> for LogFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -93,7 +94,7 @@ where
         let level = *event.metadata().level();
         for line in text.lines() {
             match self {
-                Self::Journal => writeln!(writer, "<{}>{line}", priority(level))?,
+                Self::Journal => writeln!(writer, "<{}>{line}", syslog_priority(level))?,
                 Self::Plain => writeln!(writer, "{level:>5} {line}")?,
             }
         }
@@ -102,7 +103,7 @@ where
 }
 
 /// Returns the syslog priority of a log level, see `sd-daemon(3)`.
-fn priority(level: Level) -> u8 {
+fn syslog_priority(level: Level) -> u8 {
     match level {
         Level::ERROR => 3,
         Level::WARN => 4,
@@ -121,9 +122,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Page(Arc<Mutex<Vec<u8>>>);
+    struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Page {
+    impl io::Write for LogBuffer {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().write(bytes)
         }
@@ -132,18 +133,18 @@ mod tests {
         }
     }
 
-    fn written(filter: &str, line: Line, what: impl FnOnce()) -> String {
-        let page = Page::default();
-        let writer = page.clone();
-        let subscriber = subscriber(filter, line, move || writer.clone()).unwrap();
-        tracing::subscriber::with_default(subscriber, what);
-        let bytes = page.0.lock().unwrap().clone();
+    fn capture_log(filter: &str, format: LogFormat, emit: impl FnOnce()) -> String {
+        let buffer = LogBuffer::default();
+        let writer = buffer.clone();
+        let subscriber = build_subscriber(filter, format, move || writer.clone()).unwrap();
+        tracing::subscriber::with_default(subscriber, emit);
+        let bytes = buffer.0.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap()
     }
 
     #[test]
     fn the_journal_gets_a_priority_on_every_line_and_no_time() {
-        let text = written("trace", Line::Journal, || {
+        let text = capture_log("trace", LogFormat::Journal, || {
             tracing::error!("no");
             tracing::warn!("one\ntwo");
             tracing::info!(unit = "web.service", "started");
@@ -153,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn a_person_gets_the_level_in_words() {
-        let text = written("info", Line::Plain, || tracing::warn!("careful"));
+    fn plain_format_shows_the_level_name() {
+        let text = capture_log("info", LogFormat::Plain, || tracing::warn!("careful"));
         assert_eq!(text, " WARN careful\n");
     }
 
     #[test]
-    fn what_the_filter_leaves_out_is_not_written() {
-        let text = written("warn,lockkeeper=info", Line::Journal, || {
+    fn filtered_events_are_not_written() {
+        let text = capture_log("warn,lockkeeper=info", LogFormat::Journal, || {
             tracing::info!(target: "hyper", "chatter");
             tracing::info!("ours");
             tracing::debug!("ours too, but too fine");
@@ -172,13 +173,14 @@ mod tests {
     fn filters_of_earlier_versions_keep_working() {
         for filter in ["lockkeeper::daemon=debug", "lockkeeper=debug", "debug,"] {
             let log = || tracing::debug!(target: "lockkeeper_agent::driver", "step");
-            assert_eq!(written(filter, Line::Journal, log), "<7>step\n", "{filter}");
+            assert_eq!(capture_log(filter, LogFormat::Journal, log), "<7>step\n", "{filter}");
         }
     }
 
     #[test]
-    fn a_wrong_filter_is_an_error_that_names_it() {
-        let error = subscriber("lockkeeper=loud", Line::Journal, io::stderr).err().unwrap();
+    fn invalid_filter_is_quoted_in_the_error() {
+        let error =
+            build_subscriber("lockkeeper=loud", LogFormat::Journal, io::stderr).err().unwrap();
         assert!(error.to_string().contains("lockkeeper=loud"), "{error}");
     }
 }

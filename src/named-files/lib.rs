@@ -9,93 +9,118 @@ use std::{
 };
 
 use lockkeeper_config::{
-    Loaded,
-    hub::{Hub, Store},
-    notify::Notify,
-    probes::Target,
-    settings::{Etcd, Strategy},
+    LoadedConfig,
+    hub::{HubSettings, HubStoreKind},
+    notify::NotifySettings,
+    probes::ProbeTarget,
+    settings::{EtcdSettings, Strategy},
 };
-use lockkeeper_host::{accounts::Credentials, node, readable};
+use lockkeeper_host::{accounts::UnixCredentials, node, readable};
 use lockkeeper_http as http;
-use lockkeeper_lock::etcd::Access;
+use lockkeeper_lock::etcd::EtcdAccess;
 use lockkeeper_notify as notify;
 
 /// A lockkeeper service that reads configured files as an unprivileged user.
 #[derive(Clone, Copy, Debug)]
-pub struct Service {
+pub struct UnprivilegedService {
     /// The account that the service runs as. Its group has the same name.
     pub user: &'static str,
     unit: &'static str,
     /// Directories that the unit's sandbox hides.
-    hidden: &'static [&'static str],
+    hidden_dirs: &'static [&'static str],
 }
 
 const HOME_AND_TMP: &[&str] = &["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 /// The agent's service, `lockkeeperd`.
-pub const AGENT: Service =
-    Service { user: "lockkeeper", unit: "lockkeeperd.service", hidden: HOME_AND_TMP };
+pub const AGENT_SERVICE: UnprivilegedService = UnprivilegedService {
+    user: "lockkeeper",
+    unit: "lockkeeperd.service",
+    hidden_dirs: HOME_AND_TMP,
+};
 /// The hub's service, `lockkeeper-hub`.
-pub const HUB: Service =
-    Service { user: "lockkeeper-hub", unit: "lockkeeper-hub.service", hidden: HOME_AND_TMP };
-const PROBE: Service =
-    Service { user: "lockkeeper", unit: "lockkeeper-ask-.service", hidden: &["/tmp", "/var/tmp"] };
+pub const HUB_SERVICE: UnprivilegedService = UnprivilegedService {
+    user: "lockkeeper-hub",
+    unit: "lockkeeper-hub.service",
+    hidden_dirs: HOME_AND_TMP,
+};
+const PROBE_SERVICE: UnprivilegedService = UnprivilegedService {
+    user: "lockkeeper",
+    unit: "lockkeeper-ask-.service",
+    hidden_dirs: &["/tmp", "/var/tmp"],
+};
 
 /// The label used instead of a configuration key for problems with the configuration files
 /// themselves.
-const CONFIGURATION: &str = "configuration";
+const CONFIG_FILE_LABEL: &str = "configuration";
 
 /// A function that validates the content of a readable file.
-type Validate<'a> = &'a dyn Fn(&Path) -> Result<(), String>;
+type FileValidator<'a> = &'a dyn Fn(&Path) -> Result<(), String>;
 
 /// Returns one message for each file that the agent or an HTTP probe cannot read or use. Files that
 /// only other strategies need are skipped.
 ///
 /// # Errors
 /// Fails if this process cannot switch to the user and group ids in `agent`.
-pub fn agent_problems(loaded: &Loaded, agent: &Credentials) -> io::Result<Vec<String>> {
+pub fn agent_problems(loaded: &LoadedConfig, agent: &UnixCredentials) -> io::Result<Vec<String>> {
     let settings = &loaded.settings;
     agent.run_as(|| {
-        let mut report = Report::new(AGENT);
+        let mut checker = NamedFileChecker::new(AGENT_SERVICE);
         // A drop-in that is masked by a link to /dev/null is not a regular file, and is fine.
         for file in &loaded.files {
             if file.canonicalize().ok().is_none_or(|target| target != Path::new("/dev/null")) {
-                report.file(CONFIGURATION, Some(file), &|_| Ok(()));
+                checker.check_file(CONFIG_FILE_LABEL, Some(file), &|_| Ok(()));
             }
         }
         match settings.strategy {
-            Strategy::EtcdLock => report.etcd(&settings.etcd),
+            Strategy::EtcdLock => checker.check_etcd_files(&settings.etcd),
             Strategy::FleetLock => {
                 let lock = &settings.fleet_lock;
-                report.file("fleet_lock.token_file", lock.token_file.as_deref(), &token);
-                report.file("fleet_lock.ca_file", lock.ca_file.as_deref(), &authorities);
+                checker.check_file(
+                    "fleet_lock.token_file",
+                    lock.token_file.as_deref(),
+                    &validate_token,
+                );
+                checker.check_file(
+                    "fleet_lock.ca_file",
+                    lock.ca_file.as_deref(),
+                    &validate_ca_file,
+                );
                 if let (Some(cert), Some(key)) = (&lock.cert_file, &lock.key_file)
-                    && report.file("fleet_lock.key_file", Some(key), &|_| Ok(()))
+                    && checker.check_file("fleet_lock.key_file", Some(key), &|_| Ok(()))
                 {
                     let pair = |cert: &Path| {
-                        http::identity(cert, key).map(drop).map_err(|error| error.to_string())
+                        http::load_identity(cert, key).map(drop).map_err(|error| error.to_string())
                     };
-                    report.file("fleet_lock.cert_file", Some(cert), &pair);
+                    checker.check_file("fleet_lock.cert_file", Some(cert), &pair);
                 }
             }
             Strategy::Off | Strategy::Reboot => {}
         }
         if let Some(channel) = &settings.channel {
-            report.file("channel.root", Some(&channel.root), &|_| Ok(()));
-            report.file("channel.ca_file", channel.ca_file.as_deref(), &authorities);
+            checker.check_file("channel.root", Some(&channel.root), &|_| Ok(()));
+            checker.check_file("channel.ca_file", channel.ca_file.as_deref(), &validate_ca_file);
         }
         if let Some(alerts) = &settings.blockers.alerts {
-            report.file("blockers.alerts_ca_file", alerts.ca_file.as_deref(), &authorities);
-            report.file("blockers.alerts_token_file", alerts.token_file.as_deref(), &token);
+            checker.check_file(
+                "blockers.alerts_ca_file",
+                alerts.ca_file.as_deref(),
+                &validate_ca_file,
+            );
+            checker.check_file(
+                "blockers.alerts_token_file",
+                alerts.token_file.as_deref(),
+                &validate_token,
+            );
         }
-        report.notify(&settings.notify);
-        report.service = PROBE;
+        checker.check_notify_files(&settings.notify);
+        checker.service = PROBE_SERVICE;
         for probe in &settings.probes {
-            if let Target::Http { ca_file, .. } = &probe.target {
+            if let ProbeTarget::Http { ca_file, .. } = &probe.target {
                 let key = format!("ca_file of probe {}", probe.name);
-                report.file(&key, ca_file.as_deref(), &authorities);
+                checker.check_file(&key, ca_file.as_deref(), &validate_ca_file);
             }
         }
-        report.problems
+        checker.problems
     })
 }
 
@@ -105,83 +130,91 @@ pub fn agent_problems(loaded: &Loaded, agent: &Credentials) -> io::Result<Vec<St
 ///
 /// # Errors
 /// Fails if this process cannot switch to the user and group ids in `user`.
-pub fn hub_problems(file: &Path, hub: &Hub, user: &Credentials) -> io::Result<Vec<String>> {
+pub fn hub_problems(
+    file: &Path,
+    hub: &HubSettings,
+    user: &UnixCredentials,
+) -> io::Result<Vec<String>> {
     user.run_as(|| {
-        let mut report = Report::new(HUB);
+        let mut checker = NamedFileChecker::new(HUB_SERVICE);
         let tls = hub.tls.as_ref();
         for (key, path) in [
-            (CONFIGURATION, Some(file)),
+            (CONFIG_FILE_LABEL, Some(file)),
             ("auth.token_file", hub.token_file.as_deref()),
             ("view.token_file", hub.view.as_ref().and_then(|view| view.token_file.as_deref())),
             ("tls.cert_file", tls.map(|tls| tls.cert_file.as_path())),
             ("tls.key_file", tls.map(|tls| tls.key_file.as_path())),
             ("tls.client_ca_file", tls.and_then(|tls| tls.client_ca_file.as_deref())),
         ] {
-            report.file(key, path, &|_| Ok(()));
+            checker.check_file(key, path, &|_| Ok(()));
         }
-        if hub.store == Store::Etcd {
-            report.etcd(&hub.etcd);
+        if hub.store == HubStoreKind::Etcd {
+            checker.check_etcd_files(&hub.etcd);
         }
-        report.notify(&hub.notify);
-        report.problems
+        checker.check_notify_files(&hub.notify);
+        checker.problems
     })
 }
 
 /// Collects the problems with the files of one service.
-struct Report {
-    service: Service,
+struct NamedFileChecker {
+    service: UnprivilegedService,
     /// One message for each unusable file, starting with its configuration key.
     problems: Vec<String>,
 }
 
-impl Report {
-    const fn new(service: Service) -> Self {
+impl NamedFileChecker {
+    const fn new(service: UnprivilegedService) -> Self {
         Self { service, problems: Vec::new() }
     }
 
     /// Checks the file that the configuration key `key` refers to. Returns `true` if the file is
     /// usable or the key is not set.
-    fn file(&mut self, key: &str, path: Option<&Path>, validate: Validate<'_>) -> bool {
+    fn check_file(&mut self, key: &str, path: Option<&Path>, validate: FileValidator<'_>) -> bool {
         let Some(path) = path else { return true };
-        let result = self.service.can_read(key, path).and_then(|()| validate(path));
+        let result = self.service.check_readable(key, path).and_then(|()| validate(path));
         result.map_err(|why| self.problems.push(format!("{key}: {why}"))).is_ok()
     }
 
-    fn etcd(&mut self, etcd: &Etcd) {
+    fn check_etcd_files(&mut self, etcd: &EtcdSettings) {
         let files = [
             ("etcd.ca_file", &etcd.ca_file),
             ("etcd.cert_file", &etcd.cert_file),
             ("etcd.key_file", &etcd.key_file),
             ("etcd.password_file", &etcd.password_file),
         ];
-        let readable = files.map(|(key, path)| self.file(key, path.as_deref(), &|_| Ok(())));
+        let readable = files.map(|(key, path)| self.check_file(key, path.as_deref(), &|_| Ok(())));
         if let (false, Some(url)) = (readable.contains(&false), etcd.endpoints.first()) {
-            let access = Access::from(etcd);
-            let usable = access.goes_with(url).and_then(|()| access.login());
+            let access = EtcdAccess::from(etcd);
+            let usable = access.validate_for_url(url).and_then(|()| access.credentials());
             self.problems.extend(usable.err().map(|why| format!("etcd: {why}")));
         }
     }
 
-    fn notify(&mut self, settings: &Notify) {
+    fn check_notify_files(&mut self, settings: &NotifySettings) {
         let url = |path: &Path| notify::read_url(path).map(drop).map_err(|error| error.to_string());
-        self.file("notify.webhook_url_file", settings.webhook_url_file.as_deref(), &url);
+        self.check_file("notify.webhook_url_file", settings.webhook_url_file.as_deref(), &url);
         let template = settings.webhook_template_file.as_deref();
         let valid =
             |path: &Path| notify::validate_template(path).map_err(|error| error.to_string());
-        self.file("notify.webhook_template_file", template, &valid);
-        self.file("notify.webhook_token_file", settings.webhook_token_file.as_deref(), &token);
-        self.file("notify.ping_url_file", settings.ping_url_file.as_deref(), &url);
-        self.file("notify.ca_file", settings.ca_file.as_deref(), &authorities);
+        self.check_file("notify.webhook_template_file", template, &valid);
+        self.check_file(
+            "notify.webhook_token_file",
+            settings.webhook_token_file.as_deref(),
+            &validate_token,
+        );
+        self.check_file("notify.ping_url_file", settings.ping_url_file.as_deref(), &url);
+        self.check_file("notify.ca_file", settings.ca_file.as_deref(), &validate_ca_file);
     }
 }
 
-impl Service {
-    fn can_read(self, key: &str, path: &Path) -> Result<(), String> {
+impl UnprivilegedService {
+    fn check_readable(self, key: &str, path: &Path) -> Result<(), String> {
         let (Self { user, unit, .. }, shown) = (self, path.display());
         // Opening a FIFO would block.
         let opened = fs::metadata(path)
             .and_then(|meta| meta.is_file().then(|| File::open(path)).transpose());
-        match (opened, self.hiding(path)) {
+        match (opened, self.find_hiding_dir(path)) {
             (_, Some(directory)) => Err(format!(
                 "{unit} cannot see {shown}, because its sandbox hides {directory}; move the file below /etc"
             )),
@@ -190,37 +223,46 @@ impl Service {
             (Err(error), None) if error.kind() == ErrorKind::PermissionDenied => {
                 // Suggest world-readable permissions only for configuration files. Other files may
                 // hold secrets.
-                let open_to_all = readable::cure(path, node::user_and_group(user));
-                let fix = open_to_all.filter(|_| key == CONFIGURATION).unwrap_or_else(|| {
+                let open_to_all = readable::suggest_chmod(path, node::user_and_group(user));
+                let fix = open_to_all.filter(|_| key == CONFIG_FILE_LABEL).unwrap_or_else(|| {
                     format!("chgrp {user} {shown}; chmod g+r {shown}; and let that group enter its directory")
                 });
                 Err(format!("user {user} may not read {shown}: {fix}"))
             }
-            (Err(error), None) => Err(format!("cannot read {shown}: {}", http::plain(&error))),
+            (Err(error), None) => {
+                Err(format!("cannot read {shown}: {}", http::error_fragment(&error)))
+            }
         }
     }
 
     /// Returns the directory containing `path` that the unit's default sandbox hides, if any.
     /// Returns `None` if the unit has local overrides, which may make the path visible.
-    fn hiding(self, path: &Path) -> Option<&'static str> {
+    fn find_hiding_dir(self, path: &Path) -> Option<&'static str> {
         let overrides = [self.unit.to_owned(), format!("{}.d", self.unit)];
         if overrides.iter().any(|name| Path::new("/etc/systemd/system").join(name).exists()) {
             return None;
         }
         let target = path.canonicalize().unwrap_or_default();
-        self.hidden.iter().copied().find(|top| path.starts_with(top) || target.starts_with(top))
+        self.hidden_dirs
+            .iter()
+            .copied()
+            .find(|top| path.starts_with(top) || target.starts_with(top))
     }
 }
 
-fn token(path: &Path) -> Result<(), String> {
-    http::token(path).map(drop).map_err(|error| error.to_string())
+fn validate_token(path: &Path) -> Result<(), String> {
+    http::read_token(path).map(drop).map_err(|error| error.to_string())
 }
 
-fn authorities(path: &Path) -> Result<(), String> {
-    http::client(&http::Peer { ca_file: Some(path), identity: None, timeout: http::CONNECT })
-        .map(drop)
-        .map_err(|why| {
-            let (path, why) = (path.display().to_string(), why.to_string());
-            if why.contains(&path) { why } else { format!("{path}: {why}") }
-        })
+fn validate_ca_file(path: &Path) -> Result<(), String> {
+    http::build_client(&http::HttpClientOptions {
+        ca_file: Some(path),
+        identity: None,
+        timeout: http::CONNECT_TIMEOUT,
+    })
+    .map(drop)
+    .map_err(|why| {
+        let (path, why) = (path.display().to_string(), why.to_string());
+        if why.contains(&path) { why } else { format!("{path}: {why}") }
+    })
 }

@@ -10,7 +10,7 @@ use std::{
 
 use lockkeeper_config as config;
 use lockkeeper_core::fleet::{
-    messages::{news::alarm, outbox::Way},
+    messages::{alerts::alarm_text, outbox::NotifyTransport},
     overview::Fleet,
 };
 use lockkeeper_host::clock;
@@ -18,142 +18,156 @@ use lockkeeper_lock::{SlotStore, StoreError};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use super::{courier::Courier, desk::Desk, lookout::Lookout};
+use super::{delivery::DeliveryClient, outbox_lease::OutboxLease, poller::FleetPoller};
 
 /// Interval between two polls of the locks.
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between pings of the dead man's switch, and the upper limit of the retry back-off.
-const PING: Duration = Duration::from_secs(300);
+const PING_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The background task that sends the notifications of a machine or a fleet.
 #[derive(Debug)]
-pub struct Sender {
+pub struct NotificationSender {
     /// The lock store from which the fleet is read.
     pub store: SlotStore,
-    pub courier: Courier,
+    pub delivery: DeliveryClient,
     /// Path of the outbox file, which is used unless the store is etcd.
-    pub file: PathBuf,
+    pub outbox_file: PathBuf,
     /// The name under which this process stands for election as the sender and marks overdue
     /// holders.
     pub name: String,
 }
 
 /// The state that a sender keeps for as long as it holds the right to send.
-struct Shift<'a> {
-    desk: Desk<'a>,
-    lookout: Lookout,
+struct SenderState<'a> {
+    lease: OutboxLease<'a>,
+    poller: FleetPoller,
     /// The alarm text for the dead man's switch; empty if the fleet is healthy.
     alarm: String,
     /// For each transport, the earliest time of the next attempt and the number of consecutive
     /// failures.
-    pauses: BTreeMap<Way, (Instant, u32)>,
+    backoff: BTreeMap<NotifyTransport, (Instant, u32)>,
 }
 
-impl Sender {
+impl NotificationSender {
     /// Runs until the future is dropped. `own_fleet` returns a fleet of only this machine, for
     /// stores that do not list the other machines.
-    pub async fn run(self, own: impl Fn() -> Fleet) -> Infallible {
-        if self.courier.notify.ways().is_empty() {
+    pub async fn run(self, own_fleet: impl Fn() -> Fleet) -> Infallible {
+        if self.delivery.notify.transports().is_empty() {
             return std::future::pending().await;
         }
         if matches!(self.store, SlotStore::FleetLock(_)) {
             // Wait for the hub's response to the first node record, which says whether the hub
             // sends notifications.
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         loop {
-            match Desk::take(&self.store, &self.file, &self.name).await {
-                Ok(desk) => Box::pin(self.work(desk, &own)).await,
+            match OutboxLease::acquire(&self.store, &self.outbox_file, &self.name).await {
+                Ok(lease) => Box::pin(self.run_while_elected(lease, &own_fleet)).await,
                 Err(error) => debug!("cannot determine which machine sends notifications: {error}"),
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Sends notifications until another sender takes over.
-    async fn work(&self, desk: Desk<'_>, own: &impl Fn() -> Fleet) {
-        let mut shift = Shift {
-            desk,
-            lookout: Lookout::default(),
+    async fn run_while_elected(&self, lease: OutboxLease<'_>, own_fleet: &impl Fn() -> Fleet) {
+        let mut state = SenderState {
+            lease,
+            poller: FleetPoller::default(),
             alarm: String::new(),
-            pauses: BTreeMap::new(),
+            backoff: BTreeMap::new(),
         };
-        while !matches!(shift.desk.is_ours().await, Ok(false)) {
-            let next = sleep(LOOK);
-            if let Err(error) = Box::pin(self.round(&mut shift, own)).await {
+        while !matches!(state.lease.renew().await, Ok(false)) {
+            let next = sleep(POLL_INTERVAL);
+            if let Err(error) = Box::pin(self.poll_and_deliver(&mut state, own_fleet)).await {
                 debug!("cannot check for due notifications: {error}");
             }
             next.await;
         }
     }
 
-    async fn round(
+    async fn poll_and_deliver(
         &self,
-        shift: &mut Shift<'_>,
-        own: &impl Fn() -> Fleet,
+        state: &mut SenderState<'_>,
+        own_fleet: &impl Fn() -> Fleet,
     ) -> Result<(), StoreError> {
-        let (ways, wishes) = (self.courier.notify.ways(), self.courier.notify.wishes);
+        let (transports, policy) = (self.delivery.notify.transports(), self.delivery.notify.policy);
         let fleet = match &self.store {
-            SlotStore::FleetLock(hub) if hub.hub_sends() => return Ok(()),
-            SlotStore::FleetLock(_) => Some(shift.lookout.alone(&self.store, own()).await?),
-            store => Box::pin(shift.lookout.fleet(store, &self.name, &shift.desk.outbox)).await?,
+            SlotStore::FleetLock(hub) if hub.hub_sends_notifications() => return Ok(()),
+            SlotStore::FleetLock(_) => {
+                Some(state.poller.poll_own_machine(&self.store, own_fleet()).await?)
+            }
+            store => {
+                Box::pin(state.poller.poll_fleet(store, &self.name, &state.lease.outbox)).await?
+            }
         };
         if let Some(mut fleet) = fleet {
-            let own = own().machines;
-            if matches!(self.store, SlotStore::Local(_)) && !own.is_empty() {
+            let own_machines = own_fleet().machines;
+            if matches!(self.store, SlotStore::Local(_)) && !own_machines.is_empty() {
                 // On a cloned machine, the local store still contains the original machine's
                 // record.
-                fleet.machines = own;
+                fleet.machines = own_machines;
             }
             let (now, zone) = (clock::wall(), config::system_zone(Path::new("/")).zone);
-            shift.desk.outbox.fill(&fleet, wishes, &ways, now, &zone);
-            let alarm = alarm(&fleet, now, wishes.unchecked_after);
-            if alarm != shift.alarm {
-                shift.alarm = alarm;
-                shift.pauses.remove(&Way::Ping);
+            state.lease.outbox.queue_due_notifications(&fleet, policy, &transports, now, &zone);
+            let alarm = alarm_text(&fleet, now, policy.unchecked_after);
+            if alarm != state.alarm {
+                state.alarm = alarm;
+                state.backoff.remove(&NotifyTransport::Ping);
             }
         }
-        shift.desk.save().await;
-        for way in ways {
-            while Box::pin(self.attempt(shift, way)).await? {}
+        state.lease.save().await;
+        for transport in transports {
+            while Box::pin(self.attempt_delivery(state, transport)).await? {}
         }
         Ok(())
     }
 
     /// Makes one delivery attempt on `transport` if one is due, and returns whether it did.
-    async fn attempt(&self, shift: &mut Shift<'_>, way: Way) -> Result<bool, StoreError> {
-        let (due, failures) = shift.pauses.get(&way).copied().unwrap_or((Instant::now(), 0));
-        let message = shift.desk.outbox.next(way);
+    async fn attempt_delivery(
+        &self,
+        state: &mut SenderState<'_>,
+        transport: NotifyTransport,
+    ) -> Result<bool, StoreError> {
+        let (due, failures) = state.backoff.get(&transport).copied().unwrap_or((Instant::now(), 0));
+        let message = state.lease.outbox.next_notification(transport);
         if due > Instant::now()
-            || (message.is_none() && way != Way::Ping)
-            || !shift.desk.is_ours().await?
+            || (message.is_none() && transport != NotifyTransport::Ping)
+            || !state.lease.renew().await?
         {
             return Ok(false);
         }
         let sent = match message {
             Some(message) => self
-                .courier
-                .deliver(way, message)
+                .delivery
+                .deliver(transport, message)
                 .await
-                .map(|()| info!("sent by {}: {}", way.word(), message.subject)),
-            None => self.courier.ping(&shift.alarm).await,
+                .map(|()| info!("sent by {}: {}", transport.name(), message.subject)),
+            None => self.delivery.ping(&state.alarm).await,
         };
         let (pause, failures) = match sent {
             Ok(()) => {
-                shift.desk.outbox.delivered(way);
-                (if way == Way::Ping { PING } else { Duration::ZERO }, 0)
+                state.lease.outbox.mark_delivered(transport);
+                (if transport == NotifyTransport::Ping { PING_INTERVAL } else { Duration::ZERO }, 0)
             }
             Err(failure) => {
-                warn!("delivery by {} failed and will be retried: {}", way.word(), failure.why);
-                shift.desk.outbox.failed(way, failure.why, clock::wall());
+                warn!(
+                    "delivery by {} failed and will be retried: {}",
+                    transport.name(),
+                    failure.message
+                );
+                state.lease.outbox.mark_failed(transport, failure.message, clock::wall());
                 (
-                    (LOOK / 2 * (1 << failures.min(6))).min(PING).max(failure.retry_after),
+                    (POLL_INTERVAL / 2 * (1 << failures.min(6)))
+                        .min(PING_INTERVAL)
+                        .max(failure.retry_after),
                     failures + 1,
                 )
             }
         };
-        shift.desk.save().await;
-        shift.pauses.insert(way, (Instant::now() + pause, failures));
+        state.lease.save().await;
+        state.backoff.insert(transport, (Instant::now() + pause, failures));
         Ok(true)
     }
 }

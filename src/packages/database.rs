@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_core::packages::deb_version;
-use lockkeeper_host::{layout::Layout, os_release::distribution};
+use lockkeeper_host::{layout::Layout, os_release::read_distribution};
 
 use crate::{apt, dnf, error::PackageError};
 
@@ -20,17 +20,17 @@ const RPM_DATABASES: [&str; 6] = [
 
 /// The kind of database that lists a system's packages.
 #[derive(Clone, Copy, Debug)]
-pub enum Database {
+pub enum PackageDatabase {
     Dpkg,
     Rpm,
 }
 
-impl Database {
+impl PackageDatabase {
     /// Detects the package database of a system. Fails if there is none, or if there are two and
     /// the distribution is neither like Debian nor like Fedora.
-    pub fn of(layout: &Layout) -> Result<Self, PackageError> {
-        let dpkg = layout.at("var/lib/dpkg/status").exists();
-        let rpm = RPM_DATABASES.iter().any(|path| layout.at(path).exists());
+    pub fn detect(layout: &Layout) -> Result<Self, PackageError> {
+        let dpkg = layout.system_path("var/lib/dpkg/status").exists();
+        let rpm = RPM_DATABASES.iter().any(|path| layout.system_path(path).exists());
         match (dpkg, rpm) {
             (true, false) => Ok(Self::Dpkg),
             (false, true) => Ok(Self::Rpm),
@@ -38,21 +38,23 @@ impl Database {
                 Err(PackageError::NoManager("neither a dpkg status file nor an rpm database"))
             }
             // dpkg and rpm can be installed side by side, to inspect the other format's packages.
-            (true, true) if distribution(layout).is_like("debian") => Ok(Self::Dpkg),
-            (true, true) if distribution(layout).is_like("fedora") => Ok(Self::Rpm),
-            (true, true) => Err(PackageError::NoManager("both a dpkg status file and an rpm database")),
+            (true, true) if read_distribution(layout).is_like("debian") => Ok(Self::Dpkg),
+            (true, true) if read_distribution(layout).is_like("fedora") => Ok(Self::Rpm),
+            (true, true) => {
+                Err(PackageError::NoManager("both a dpkg status file and an rpm database"))
+            }
         }
     }
 
     /// Returns the version of every installed package, keyed by `name:arch`. Fails if a package is
     /// broken.
-    pub async fn installed(
+    pub async fn installed_versions(
         self,
         layout: &Layout,
     ) -> Result<BTreeMap<String, String>, PackageError> {
         match self {
-            Self::Dpkg => apt::installed::versions(layout).await,
-            Self::Rpm => Ok(dnf::installed::by_name(dnf::installed::query(layout).await?)),
+            Self::Dpkg => apt::installed::query_versions(layout).await,
+            Self::Rpm => Ok(dnf::installed::newest_versions(dnf::installed::query(layout).await?)),
         }
     }
 

@@ -15,16 +15,16 @@ use super::PackageError;
 /// Writes and syncs a world-readable file. apt's sandbox must be able to read it as the user
 /// `_apt`.
 pub fn write(path: &Path, text: &str) -> Result<(), PackageError> {
-    write_as(path, text, 0o644)
+    write_with_mode(path, text, 0o644)
 }
 
 /// Writes and syncs a file that only root can read, replacing any existing file.
 pub(crate) fn write_secret(path: &Path, text: &str) -> Result<(), PackageError> {
     remove(path)?;
-    write_as(path, text, 0o600)
+    write_with_mode(path, text, 0o600)
 }
 
-fn write_as(path: &Path, text: &str, mode: u32) -> Result<(), PackageError> {
+fn write_with_mode(path: &Path, text: &str, mode: u32) -> Result<(), PackageError> {
     let write = || {
         let mut file =
             File::options().write(true).create(true).truncate(true).mode(mode).open(path)?;
@@ -41,22 +41,22 @@ pub fn sync(path: &Path) -> Result<(), PackageError> {
 }
 
 /// Creates a directory with mode 0755, and any missing parents.
-pub fn folder(path: &Path) -> Result<(), PackageError> {
+pub fn create_dir(path: &Path) -> Result<(), PackageError> {
     fs::create_dir_all(path)
         .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
         .map_err(PackageError::io("create", path))
 }
 
 /// Replaces `path` with an empty directory that only root may enter.
-pub(crate) fn fresh_private_directory(path: &Path) -> Result<(), PackageError> {
+pub(crate) fn recreate_private_dir(path: &Path) -> Result<(), PackageError> {
     remove(path)?;
     fs::DirBuilder::new().mode(0o700).create(path).map_err(PackageError::io("create", path))
 }
 
 /// Replaces `path` with an empty directory.
-pub(crate) fn fresh_folder(path: &Path) -> Result<(), PackageError> {
+pub(crate) fn recreate_dir(path: &Path) -> Result<(), PackageError> {
     remove(path)?;
-    folder(path)
+    create_dir(path)
 }
 
 /// Fills the directory `to` with links to the files of `from` that `keep` accepts.
@@ -65,7 +65,7 @@ pub(crate) fn link_files(
     to: &Path,
     keep: impl Fn(&Path) -> bool,
 ) -> Result<(), PackageError> {
-    fresh_folder(to)?;
+    recreate_dir(to)?;
     for entry in fs::read_dir(from).map_err(PackageError::io("read", from))? {
         let file = entry.map_err(PackageError::io("read", from))?;
         if keep(&file.path()) {
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_is_of_the_whole_file() {
+    fn digest_covers_the_entire_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         fs::write(&path, vec![b'a'; 100_000]).unwrap();
@@ -118,10 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn removing_takes_files_folders_and_nothing() {
+    fn remove_deletes_a_tree_and_accepts_a_missing_path() {
         let dir = tempfile::tempdir().unwrap();
         let inner = dir.path().join("a");
-        folder(&inner.join("b")).unwrap();
+        create_dir(&inner.join("b")).unwrap();
         write(&inner.join("b/c"), "text").unwrap();
         remove(&inner).unwrap();
         remove(&inner).unwrap();

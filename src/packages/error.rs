@@ -3,9 +3,11 @@
 use std::{io, path::PathBuf};
 
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_host::{command::CommandError, forgets::Volatile, state_file::StateFileError};
+use lockkeeper_host::{
+    command::CommandError, state_file::StateFileError, volatile_root::VolatileRoot,
+};
 
-use super::{lack::Lack, snapshot::SnapshotError};
+use super::{shortage::SpaceShortage, snapshot::SnapshotError};
 
 /// An error while checking for, staging, installing or rolling back packages.
 #[derive(Debug, thiserror::Error)]
@@ -14,39 +16,31 @@ pub enum PackageError {
     #[error("the package lists cannot be refreshed: {0}")]
     Sources(String),
     /// An operation failed with an error message, usually from the package manager.
-    #[error("{doing}: {said}")]
-    Said {
+    #[error("{operation}: {message}")]
+    Failed {
         /// The operation that failed, such as `downloading`.
-        doing: &'static str,
+        operation: &'static str,
         /// A short form of the error message.
-        said: String,
+        message: String,
     },
     /// A program printed a line that cannot be parsed. Failing is safer than guessing its meaning.
     #[error("cannot parse this line in the output of {program}: {line}")]
-    Output {
-        program: &'static str,
-        line: String,
-    },
+    UnexpectedOutput { program: &'static str, line: String },
     /// A source gives no SHA-256 for a package.
     #[error("no source gives a SHA-256 for {package}")]
-    NoDigest {
-        package: String,
-    },
+    NoDigest { package: String },
     /// The system has no package database, or has two and it is unclear which one is in use.
     #[error("cannot determine this system's package manager: it has {0}")]
     NoManager(&'static str),
     /// The root file system is kept in memory, so installed packages would not survive a reboot.
     #[error(transparent)]
-    Forgets(Volatile),
+    VolatileRoot(VolatileRoot),
     /// No plan with this id is stored on this machine.
     #[error("plan {} is unknown here, or has been removed; check for updates again", .0.short())]
     NoPlan(PlanId),
     /// A plan's staged files are missing or fail verification.
     #[error("the stage of plan {} is damaged: {why}", .id.short())]
-    Damaged {
-        id: PlanId,
-        why: String,
-    },
+    Damaged { id: PlanId, why: String },
     /// Installing the staged packages would not give exactly the planned changes.
     #[error("the staged packages would not install exactly plan {}: {why}", .id.short())]
     Differs {
@@ -59,7 +53,7 @@ pub enum PackageError {
     #[error(
         "cannot roll back {packages}; set packages.without_way_back = \"allow\" to install the update anyway"
     )]
-    NoWayBack {
+    NoRollback {
         /// Each affected package with its version and the reason why it cannot be saved.
         packages: String,
     },
@@ -68,21 +62,21 @@ pub enum PackageError {
     Snapshot(#[from] SnapshotError),
     /// Snapshots are configured, but this package manager does not support them.
     #[error("packages.snapshot is not possible with this system's package manager")]
-    NoSnapshots,
+    SnapshotsUnsupported,
     /// Removals are allowed in the configuration, but cannot be rolled back with this package
     /// manager.
     #[error(
         "packages.removals = \"allow\" is not possible with this system's package manager: remove it"
     )]
-    NoRemovals,
+    RemovalsUnsupported,
     /// The plan is being applied, so its stage must not be changed.
     #[error("plan {} is being applied", .0.short())]
     Busy(PlanId),
     /// A file system has too little free space for the plan.
-    #[error("{lack}{}", and(.remedies))]
+    #[error("{shortage}{}", format_remedies(.remedies))]
     Space {
         /// The affected file system, and how much it is short of.
-        lack: Lack,
+        shortage: SpaceShortage,
         /// Suggestions for freeing space.
         remedies: Vec<String>,
     },
@@ -93,23 +87,23 @@ pub enum PackageError {
         mount: PathBuf,
     },
     /// A file system operation failed.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {operation} {path}")]
     Io {
         /// The operation that failed, such as `read`, `write` or `remove`.
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         source: io::Error,
     },
     /// One of lockkeeper's state files cannot be read or written.
     #[error(transparent)]
-    Document(#[from] StateFileError),
+    StateFile(#[from] StateFileError),
     /// A program could not be started, or exited with an error.
     #[error(transparent)]
     Command(#[from] CommandError),
 }
 
 /// Formats `remedies` for appending to a message, each preceded by a semicolon.
-pub(crate) fn and(remedies: &[String]) -> String {
+pub(crate) fn format_remedies(remedies: &[String]) -> String {
     remedies.iter().flat_map(|remedy| ["; ", remedy]).collect()
 }
 
@@ -119,21 +113,21 @@ impl PackageError {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Sources(_) => "sources",
-            Self::Said { .. } => "apt",
-            Self::Output { .. } => "output",
+            Self::Failed { .. } => "apt",
+            Self::UnexpectedOutput { .. } => "output",
             Self::NoDigest { .. } => "no-digest",
             Self::NoManager(_) => "no-manager",
-            Self::Forgets(_) => "forgets",
+            Self::VolatileRoot(_) => "forgets",
             Self::NoPlan(_) => "no-plan",
             Self::Damaged { .. } => "damaged",
             Self::Differs { .. } => "differs",
-            Self::NoWayBack { .. } => "no-way-back",
-            Self::Snapshot(_) | Self::NoSnapshots => "snapshot",
-            Self::NoRemovals => "removals",
+            Self::NoRollback { .. } => "no-way-back",
+            Self::Snapshot(_) | Self::SnapshotsUnsupported => "snapshot",
+            Self::RemovalsUnsupported => "removals",
             Self::Busy(_) => "busy",
             Self::Space { .. } | Self::Full { .. } => "space",
             Self::Io { .. } => "io",
-            Self::Document(_) => "document",
+            Self::StateFile(_) => "document",
             Self::Command(_) => "command",
         }
     }
@@ -141,7 +135,7 @@ impl PackageError {
     /// Returns a closure for `map_err` that adds the operation and path to an I/O error. A full
     /// file system is reported as [`Self::Full`].
     pub(crate) fn io(
-        what: &'static str,
+        operation: &'static str,
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
@@ -149,7 +143,7 @@ impl PackageError {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 Self::Full { mount: lockkeeper_host::mounts::mount_point(&path) }
             }
-            _ => Self::Io { what, path, source },
+            _ => Self::Io { operation, path, source },
         }
     }
 }

@@ -6,32 +6,32 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::mounts::{existing, mount_point};
+use lockkeeper_host::mounts::{mount_point, nearest_existing};
 use rustix::fs::statvfs;
 
 use super::{
     PackageError,
-    lack::{Lack, Scarce},
+    shortage::{DiskResource, SpaceShortage},
 };
 
 /// An amount of space and a number of inodes on the file system that contains a path. Usually the
 /// amount that must be free.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Need {
+pub(crate) struct SpaceRequirement {
     path: PathBuf,
     bytes: u64,
     files: u64,
 }
 
 /// Upper limit of the safety margin, which is otherwise a tenth of the required bytes.
-const MOST_TO_SPARE: u64 = 64 << 20;
+const MAX_MARGIN_BYTES: u64 = 64 << 20;
 
-impl Need {
+impl SpaceRequirement {
     /// Creates a requirement for `bytes` at `path`, plus a safety margin.
     #[must_use]
     pub fn new(path: PathBuf, bytes: u64) -> Self {
-        let spare = (bytes / 10).min(MOST_TO_SPARE);
-        Self { path, bytes: bytes.saturating_add(spare), files: 0 }
+        let margin = (bytes / 10).min(MAX_MARGIN_BYTES);
+        Self { path, bytes: bytes.saturating_add(margin), files: 0 }
     }
 
     /// Sets the number of inodes that must be free.
@@ -42,14 +42,14 @@ impl Need {
 
     /// Adds the bytes and inodes of `other`, and keeps this requirement's path.
     #[must_use]
-    pub fn and(self, other: &Self) -> Self {
+    pub fn plus(self, other: &Self) -> Self {
         let (bytes, files) = (self.bytes + other.bytes, self.files + other.files);
         Self { bytes, files, ..self }
     }
 
     /// Subtracts the bytes and inodes of `part`, stopping at zero.
     #[must_use]
-    pub fn without(self, part: &Self) -> Self {
+    pub fn minus(self, part: &Self) -> Self {
         let (bytes, files) =
             (self.bytes.saturating_sub(part.bytes), self.files.saturating_sub(part.files));
         Self { bytes, files, ..self }
@@ -72,26 +72,37 @@ impl Need {
 }
 
 /// Returns the first file system that does not meet its requirements.
-pub fn lack(needs: Vec<Need>) -> Result<Option<Lack>, PackageError> {
-    lack_beside(needs, &Need { path: PathBuf::new(), bytes: 0, files: 0 })
+pub fn find_shortage(needs: Vec<SpaceRequirement>) -> Result<Option<SpaceShortage>, PackageError> {
+    find_shortage_after_freeing(
+        needs,
+        &SpaceRequirement { path: PathBuf::new(), bytes: 0, files: 0 },
+    )
 }
 
 /// Like [`find_shortage`], but counts `reclaimable` as free space on its file system.
-pub(crate) fn lack_beside(needs: Vec<Need>, going: &Need) -> Result<Option<Lack>, PackageError> {
-    let device = |path: &Path| fs::metadata(existing(path)).map(|meta| meta.dev()).ok();
-    let place = device(&going.path).filter(|_| going.bytes > 0);
-    for Need { path, bytes, files } in per_file_system(needs) {
-        let mut free = free(&path)?;
-        if place.is_some() && device(&path) == place {
-            free.bytes = free.bytes.saturating_add(going.bytes);
-            free.files = free.files.saturating_add(going.files);
+pub(crate) fn find_shortage_after_freeing(
+    needs: Vec<SpaceRequirement>,
+    reclaimable: &SpaceRequirement,
+) -> Result<Option<SpaceShortage>, PackageError> {
+    let device = |path: &Path| fs::metadata(nearest_existing(path)).map(|meta| meta.dev()).ok();
+    let reclaimable_device = device(&reclaimable.path).filter(|_| reclaimable.bytes > 0);
+    for SpaceRequirement { path, bytes, files } in sum_per_file_system(needs) {
+        let mut free = free_space(&path)?;
+        if reclaimable_device.is_some() && device(&path) == reclaimable_device {
+            free.bytes = free.bytes.saturating_add(reclaimable.bytes);
+            free.files = free.files.saturating_add(reclaimable.files);
         }
-        let lack = |of, need, free| Lack { mount: mount_point(&path), of, need, free };
+        let shortage = |resource, need, free| SpaceShortage {
+            mount: mount_point(&path),
+            resource,
+            need,
+            free,
+        };
         if free.bytes < bytes {
-            return Ok(Some(lack(Scarce::Bytes, bytes, free.bytes)));
+            return Ok(Some(shortage(DiskResource::Bytes, bytes, free.bytes)));
         }
         if free.files < files {
-            return Ok(Some(lack(Scarce::Inodes, files, free.files)));
+            return Ok(Some(shortage(DiskResource::Inodes, files, free.files)));
         }
     }
     Ok(None)
@@ -100,12 +111,12 @@ pub(crate) fn lack_beside(needs: Vec<Need>, going: &Need) -> Result<Option<Lack>
 /// Returns the space that removing a directory would free. Files with other hard links do not
 /// count.
 #[must_use]
-pub(crate) fn taken_by(folder: &Path) -> Need {
-    let mut taken = Need { path: folder.to_owned(), bytes: 0, files: 0 };
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+pub(crate) fn reclaimable_space(dir: &Path) -> SpaceRequirement {
+    let mut taken = SpaceRequirement { path: dir.to_owned(), bytes: 0, files: 0 };
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let Ok(meta) = entry.metadata() else { continue };
         if meta.is_dir() {
-            let inside = taken_by(&entry.path());
+            let inside = reclaimable_space(&entry.path());
             taken.bytes += inside.bytes;
             taken.files += inside.files;
         } else if meta.nlink() == 1 {
@@ -116,20 +127,20 @@ pub(crate) fn taken_by(folder: &Path) -> Need {
     taken
 }
 
-fn free(path: &Path) -> Result<Need, PackageError> {
-    let path = existing(path);
+fn free_space(path: &Path) -> Result<SpaceRequirement, PackageError> {
+    let path = nearest_existing(path);
     let stat = statvfs(path).map_err(|error| PackageError::io("examine", path)(error.into()))?;
     // File systems that allocate inodes on demand report a total of zero.
     let files = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
     let bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
-    Ok(Need { path: path.to_owned(), bytes, files })
+    Ok(SpaceRequirement { path: path.to_owned(), bytes, files })
 }
 
 /// Adds up the requirements that fall on the same file system.
-fn per_file_system(needs: Vec<Need>) -> Vec<Need> {
-    let mut sums: Vec<(u64, Need)> = Vec::new();
+fn sum_per_file_system(needs: Vec<SpaceRequirement>) -> Vec<SpaceRequirement> {
+    let mut sums: Vec<(u64, SpaceRequirement)> = Vec::new();
     for need in needs {
-        let device = fs::metadata(existing(&need.path)).map_or(0, |meta| meta.dev());
+        let device = fs::metadata(nearest_existing(&need.path)).map_or(0, |meta| meta.dev());
         match sums.iter_mut().find(|(other, _)| *other == device) {
             Some((_, sum)) => {
                 sum.bytes = sum.bytes.saturating_add(need.bytes);
@@ -146,10 +157,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn needs_of_one_file_system_are_added_up() {
+    fn requirements_on_one_file_system_are_added_up() {
         let dir = tempfile::tempdir().unwrap();
-        let need = |path: &str, bytes| Need { path: dir.path().join(path), bytes, files: 1 };
-        let sums = per_file_system(vec![need("not/there/yet", 5), need("x", 7)]);
+        let need =
+            |path: &str, bytes| SpaceRequirement { path: dir.path().join(path), bytes, files: 1 };
+        let sums = sum_per_file_system(vec![need("not/there/yet", 5), need("x", 7)]);
         assert_eq!(sums.iter().map(|n| (n.bytes, n.files)).collect::<Vec<_>>(), [(12, 2)]);
     }
 

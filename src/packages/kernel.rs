@@ -3,31 +3,33 @@
 
 use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
 
-use lockkeeper_core::{packages::deb_version, reboot::reason::Reason, workloads::health::Evidence};
+use lockkeeper_core::{
+    packages::deb_version, reboot::reason::RebootReason, workloads::health::Evidence,
+};
 use lockkeeper_host::{clock, layout::Layout};
 
-use super::apt::installed::Installed;
+use super::apt::installed::DpkgPackage;
 
 /// The release, package version and boot time of the running kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Running {
+pub struct RunningKernel {
     /// The kernel release, as `uname -r` prints it.
     pub release: String,
     /// Version of the package that the kernel came from, if the kernel reports it.
     pub package_version: Option<String>,
     /// When this boot began, in seconds since the Unix epoch.
-    pub booted: i64,
+    pub booted_at: i64,
 }
 
 /// An installed kernel package that has its image in /boot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kernel {
+pub struct BootableKernel {
     /// The release that `uname -r` will print when this kernel runs.
     pub release: String,
     /// Version of the kernel's package.
     pub package_version: String,
     /// When the kernel's image was written to /boot, in seconds since the Unix epoch.
-    pub placed: i64,
+    pub installed_at: i64,
 }
 
 /// Decides whether an installed kernel needs a reboot. `next` is the release that the boot loader
@@ -36,49 +38,64 @@ pub struct Kernel {
 /// Only kernels installed *since this boot* count. An earlier one was passed over by the boot
 /// loader, or by a person at its menu, so rebooting for it could loop forever.
 #[must_use]
-pub fn judge(running: &Running, installed: &[Kernel], next: Option<&str>) -> Evidence {
+pub fn kernel_reboot_evidence(
+    running: &RunningKernel,
+    installed: &[BootableKernel],
+    next: Option<&str>,
+) -> Evidence {
     if let Some(next) = installed.iter().find(|kernel| Some(kernel.release.as_str()) == next) {
-        return if next.placed < running.booted { Evidence::No } else { compare(running, next) };
+        return if next.installed_at < running.booted_at {
+            Evidence::No
+        } else {
+            compare_with_running(running, next)
+        };
     }
-    if installed.iter().all(|kernel| kernel.placed < running.booted) {
+    if installed.iter().all(|kernel| kernel.installed_at < running.booted_at) {
         return Evidence::No;
     }
-    let own = flavour(&running.release);
-    let same = installed.iter().filter(|kernel| own.is_some() && flavour(&kernel.release) == own);
-    let Some(newest) = same.max_by(|a, b| deb_version::compare(&a.release, &b.release)) else {
-        let why =
-            format!("new kernels were installed, but none has the flavour of the running kernel ({})", running.release);
+    let running_flavour = flavour(&running.release);
+    let same_flavour = installed
+        .iter()
+        .filter(|kernel| running_flavour.is_some() && flavour(&kernel.release) == running_flavour);
+    let Some(newest) = same_flavour.max_by(|a, b| deb_version::compare(&a.release, &b.release))
+    else {
+        let why = format!(
+            "new kernels were installed, but none has the flavour of the running kernel ({})",
+            running.release
+        );
         return Evidence::Unknown { why };
     };
-    if newest.placed < running.booted {
+    if newest.installed_at < running.booted_at {
         return Evidence::No;
     }
-    compare(running, newest)
+    compare_with_running(running, newest)
 }
 
 /// Compares a kernel that was installed since this boot with the running kernel.
-fn compare(running: &Running, next: &Kernel) -> Evidence {
+fn compare_with_running(running: &RunningKernel, next: &BootableKernel) -> Evidence {
     match deb_version::compare(&next.release, &running.release) {
-        Ordering::Greater => {
-            yes(Reason::Kernel { next: &next.release, version: None, running: &running.release }
-                .to_string())
-        }
-        Ordering::Equal => rebuilt(running, next),
+        Ordering::Greater => reboot_needed(
+            RebootReason::Kernel { next: &next.release, version: None, running: &running.release }
+                .to_string(),
+        ),
+        Ordering::Equal => compare_builds(running, next),
         Ordering::Less => Evidence::No,
     }
 }
 
 /// Decides whether a reinstalled kernel of the running release is a different build, which needs a
 /// reboot.
-fn rebuilt(running: &Running, newest: &Kernel) -> Evidence {
+fn compare_builds(running: &RunningKernel, newest: &BootableKernel) -> Evidence {
     match &running.package_version {
         Some(version) if *version == newest.package_version => Evidence::No,
-        Some(version) => yes(Reason::Kernel {
-            next: &newest.release,
-            version: Some(&newest.package_version),
-            running: version,
-        }
-        .to_string()),
+        Some(version) => reboot_needed(
+            RebootReason::Kernel {
+                next: &newest.release,
+                version: Some(&newest.package_version),
+                running: version,
+            }
+            .to_string(),
+        ),
         None => Evidence::Unknown {
             why: format!(
                 "kernel {} was reinstalled, and the build of the running kernel is unknown",
@@ -88,7 +105,7 @@ fn rebuilt(running: &Running, newest: &Kernel) -> Evidence {
     }
 }
 
-fn yes(reason: String) -> Evidence {
+fn reboot_needed(reason: String) -> Evidence {
     Evidence::Yes { reasons: vec![reason] }
 }
 
@@ -113,7 +130,7 @@ fn flavour(release: &str) -> Option<&str> {
 /// `linux-image-unsigned-RELEASE` or `linux-image-RELEASE-unsigned`. Returns `None` for
 /// metapackages.
 #[must_use]
-pub fn release_of(package: &str) -> Option<&str> {
+pub fn image_package_release(package: &str) -> Option<&str> {
     let rest = package.strip_prefix("linux-image-")?;
     let rest = rest.strip_prefix("unsigned-").unwrap_or(rest);
     let rest = rest.strip_suffix("-unsigned").unwrap_or(rest);
@@ -132,25 +149,26 @@ fn package_version(uname_version: &str, signature: &str, release: &str) -> Optio
     rest.split(' ').next().map(str::to_owned)
 }
 
-pub(super) fn running() -> Running {
+pub(super) fn running_kernel() -> RunningKernel {
     let uname = rustix::system::uname();
     let text = |word: &std::ffi::CStr| word.to_string_lossy().into_owned();
     let release = text(uname.release());
     let signature = fs::read_to_string("/proc/version_signature").unwrap_or_default();
     let package_version = package_version(&text(uname.version()), &signature, &release);
-    let up = i64::try_from(clock::since_boot().as_secs()).unwrap_or(0);
-    Running { release, package_version, booted: clock::wall().as_second() - up }
+    let uptime_secs = i64::try_from(clock::since_boot().as_secs()).unwrap_or(0);
+    RunningKernel { release, package_version, booted_at: clock::wall().as_second() - uptime_secs }
 }
 
 /// Returns the completely installed kernels that have their image in /boot.
-pub(super) fn in_boot(layout: &Layout, packages: &[Installed]) -> Vec<Kernel> {
-    let kernel = |package: &Installed| {
-        let release = release_of(&package.name).filter(|_| package.is_complete())?;
-        let file = fs::metadata(layout.at("boot").join(format!("vmlinuz-{release}"))).ok()?;
-        Some(Kernel {
+pub(super) fn bootable_kernels(layout: &Layout, packages: &[DpkgPackage]) -> Vec<BootableKernel> {
+    let kernel = |package: &DpkgPackage| {
+        let release = image_package_release(&package.name).filter(|_| package.is_complete())?;
+        let file =
+            fs::metadata(layout.system_path("boot").join(format!("vmlinuz-{release}"))).ok()?;
+        Some(BootableKernel {
             release: release.to_owned(),
             package_version: package.version.clone(),
-            placed: file.ctime(),
+            installed_at: file.ctime(),
         })
     };
     packages.iter().filter_map(kernel).collect()
@@ -166,10 +184,10 @@ pub fn running_release() -> String {
 /// module packages freely (`linux-main-modules-zfs-RELEASE`), so every package for the release
 /// counts, except those that a kernel can run without, such as headers.
 #[must_use]
-pub(crate) fn is_part_of(package: &str, release: &str) -> bool {
-    let without = ["headers", "tools", "cloud-tools", "buildinfo", "perf", "doc"];
+pub(crate) fn is_needed_by_kernel(package: &str, release: &str) -> bool {
+    let optional_parts = ["headers", "tools", "cloud-tools", "buildinfo", "perf", "doc"];
     let part = package.strip_prefix("linux-").and_then(|rest| rest.strip_suffix(release));
-    part.and_then(|part| part.strip_suffix('-')).is_some_and(|part| !without.contains(&part))
+    part.and_then(|part| part.strip_suffix('-')).is_some_and(|part| !optional_parts.contains(&part))
 }
 
 #[cfg(test)]
@@ -178,22 +196,22 @@ mod tests {
     use crate::apt::installed;
 
     /// The running kernel and installed packages, as captured on a real system.
-    struct Captured {
-        running: Running,
-        packages: Vec<Installed>,
+    struct CapturedSystem {
+        running: RunningKernel,
+        packages: Vec<DpkgPackage>,
     }
 
     const BOOTED: i64 = 1000;
 
     /// Parses a captured system. `uname` has three lines: `uname -r`, `uname -v` and
     /// `/proc/version_signature`.
-    fn captured(uname: &str, packages: &str) -> Captured {
+    fn captured(uname: &str, packages: &str) -> CapturedSystem {
         let mut lines = uname.lines();
         let mut next = || lines.next().unwrap_or_default().to_owned();
         let (release, version, signature) = (next(), next(), next());
         let package_version = package_version(&version, &signature, &release);
-        Captured {
-            running: Running { release, package_version, booted: BOOTED },
+        CapturedSystem {
+            running: RunningKernel { release, package_version, booted_at: BOOTED },
             packages: installed::parse(packages).unwrap(),
         }
     }
@@ -208,12 +226,16 @@ mod tests {
     }
 
     /// Returns the captured system's kernels, as if all were written to /boot at the time `placed`.
-    fn kernels(captured: &Captured, placed: i64) -> Vec<Kernel> {
-        let kernel = |p: &Installed| {
-            let release =
-                release_of(&p.name).filter(|r| p.is_complete() && !r.ends_with("-dbg"))?;
+    fn kernels(captured: &CapturedSystem, placed: i64) -> Vec<BootableKernel> {
+        let kernel = |p: &DpkgPackage| {
+            let release = image_package_release(&p.name)
+                .filter(|r| p.is_complete() && !r.ends_with("-dbg"))?;
             let package_version = p.version.clone();
-            Some(Kernel { release: release.to_owned(), package_version, placed })
+            Some(BootableKernel {
+                release: release.to_owned(),
+                package_version,
+                installed_at: placed,
+            })
         };
         captured.packages.iter().filter_map(kernel).collect()
     }
@@ -226,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn each_release_names_its_running_package_version() {
+    fn the_running_package_version_is_found_on_each_distribution() {
         for (captured, expected) in [
             (release!("debian-12"), "6.1.187-1"),
             (release!("debian-13"), "6.12.117-1"),
@@ -237,12 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_kernel_of_the_running_flavour_is_a_reason_on_each_release() {
+    fn a_newer_kernel_of_the_running_flavour_needs_a_reboot() {
         for (captured, expected) in [
             (release!("debian-12"), "6.1.0-56-cloud-amd64"),
             (release!("ubuntu-24.04"), "6.8.0-51-generic"),
         ] {
-            let found = judge(&captured.running, &kernels(&captured, BOOTED + 1), None);
+            let found =
+                kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None);
             let running = &captured.running.release;
             let expected = format!("kernel {expected} is installed, {running} runs");
             assert_eq!(reasons(found), [expected]);
@@ -250,33 +273,43 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_kernel_running_is_no_reason() {
+    fn running_the_newest_kernel_needs_no_reboot() {
         let captured = release!("debian-13");
-        assert_eq!(judge(&captured.running, &kernels(&captured, BOOTED + 1), None), Evidence::No);
+        assert_eq!(
+            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None),
+            Evidence::No
+        );
     }
 
     #[test]
-    fn the_same_release_in_another_build_is_a_reason() {
+    fn another_build_of_the_running_release_needs_a_reboot() {
         let mut captured = release!("debian-13");
         captured.running.package_version = Some("6.12.116-1".into());
-        let found = judge(&captured.running, &kernels(&captured, BOOTED + 1), None);
+        let found =
+            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None);
         let expected = "kernel 6.12.117+deb13-amd64 is installed as 6.12.117-1, 6.12.116-1 runs";
         assert_eq!(reasons(found), [expected]);
         captured.running.package_version = None;
-        let found = judge(&captured.running, &kernels(&captured, BOOTED + 1), None);
+        let found =
+            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None);
         assert!(matches!(found, Evidence::Unknown { .. }), "{found:?}");
     }
 
     #[test]
-    fn a_kernel_the_boot_loader_has_passed_over_is_no_reason_for_another_reboot() {
+    fn a_kernel_installed_before_this_boot_needs_no_reboot() {
         let captured = release!("debian-12");
-        assert_eq!(judge(&captured.running, &kernels(&captured, BOOTED - 1), None), Evidence::No);
+        assert_eq!(
+            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED - 1), None),
+            Evidence::No
+        );
     }
 
     #[test]
-    fn only_the_kernel_that_the_boot_loader_will_start_counts_where_that_is_known() {
+    fn only_the_boot_loaders_next_kernel_counts_if_it_is_known() {
         let captured = release!("debian-12");
-        let at = |placed, next| judge(&captured.running, &kernels(&captured, placed), Some(next));
+        let at = |placed, next| {
+            kernel_reboot_evidence(&captured.running, &kernels(&captured, placed), Some(next))
+        };
         let (running, newer, other) =
             (captured.running.release.as_str(), "6.1.0-56-cloud-amd64", "6.1.0-58-amd64");
         for next in [newer, other] {
@@ -284,7 +317,11 @@ mod tests {
             assert_eq!(reasons(at(BOOTED + 1, next)), [expected]);
             assert_eq!(at(BOOTED - 1, next), Evidence::No);
         }
-        assert_eq!(at(BOOTED + 1, running), Evidence::No, "the boot loader would not start the newer kernel");
+        assert_eq!(
+            at(BOOTED + 1, running),
+            Evidence::No,
+            "the boot loader would not start the newer kernel"
+        );
         // If the boot loader's next kernel belongs to no package, the installed kernels are
         // compared as usual.
         let expected = format!("kernel {newer} is installed, {running} runs");
@@ -292,16 +329,17 @@ mod tests {
     }
 
     #[test]
-    fn new_kernels_of_another_kind_leave_it_unknown_and_none_at_all_does_not() {
+    fn evidence_is_unknown_if_only_other_flavours_were_installed() {
         let mut captured = release!("debian-12");
         captured.running.release = "6.18.44-custom".into();
-        let found = judge(&captured.running, &kernels(&captured, BOOTED + 1), None);
+        let found =
+            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None);
         assert!(matches!(found, Evidence::Unknown { .. }), "{found:?}");
-        assert_eq!(judge(&captured.running, &[], None), Evidence::No);
+        assert_eq!(kernel_reboot_evidence(&captured.running, &[], None), Evidence::No);
     }
 
     #[test]
-    fn a_kernel_is_its_image_and_its_modules_whatever_they_are_called() {
+    fn a_kernel_needs_its_image_and_modules_but_not_headers_or_tools() {
         let release = "7.0.0-30-generic";
         for (package, expected) in [
             ("linux-image-7.0.0-30-generic", true),
@@ -317,12 +355,12 @@ mod tests {
             ("linux-image-generic", false),
             ("zfs-7.0.0-30-generic", false),
         ] {
-            assert_eq!(is_part_of(package, release), expected, "{package}");
+            assert_eq!(is_needed_by_kernel(package, release), expected, "{package}");
         }
     }
 
     #[test]
-    fn flavours_are_what_follows_version_and_abi() {
+    fn the_flavour_follows_the_version_and_abi_number() {
         for (release, expected) in [
             ("6.1.0-56-cloud-amd64", Some("cloud-amd64")),
             ("6.1.0-18-rt-amd64", Some("rt-amd64")),
@@ -349,7 +387,7 @@ mod tests {
             ("linux-image-generic-hwe-24.04", None),
             ("linux-headers-6.1.0-56-amd64", None),
         ] {
-            assert_eq!(release_of(package), expected, "{package}");
+            assert_eq!(image_package_release(package), expected, "{package}");
         }
     }
 }

@@ -6,34 +6,35 @@
 use std::{collections::BTreeMap, fmt, future::ready, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use lockkeeper_host::os_release::{distribution, this_distribution};
+use lockkeeper_host::os_release::{read_distribution, running_distribution};
 
-use self::plans::{Outcome, Way};
-pub use self::{condition::Condition, error::PackageError, refusal::Refusal};
-use lockkeeper_config::settings::{NewDependencies, Packages, Removals, Snapshot};
+use self::plans::{Direction, TransactionOutcome};
+pub use self::{db_status::PackageDbStatus, error::PackageError, refusal::TransactionRefusal};
+use lockkeeper_config::settings::{
+    NewDependencyPolicy, PackageSettings, RemovalPolicy, SnapshotBackend,
+};
 use lockkeeper_core::{
-    channel::allowed::Allowed,
+    channel::allowed::AllowedPackages,
     cycle::verdict::Verdict,
     packages::{
-        canary::Ripe,
-        choice::{Distribution, KeptBack, Rules},
+        canary::SoakedVersions,
+        choice::{Distribution, KeptBack, SelectionRules},
         plan::{PackageChange, Plan, PlanId},
     },
     workloads::health::Evidence,
 };
-use lockkeeper_host::{command::Command, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::Layout};
 
 pub mod apt;
-pub mod condition;
 pub mod database;
+pub mod db_status;
 mod dnf;
 pub mod durable;
 pub mod error;
 pub mod faulty;
 mod file_system;
 pub mod kernel;
-pub mod kernels;
-mod lack;
+pub mod kernel_history;
 mod locks;
 mod log;
 mod microcode;
@@ -41,58 +42,59 @@ pub mod package_manager;
 pub mod plans;
 pub mod progress;
 mod refusal;
+pub mod rollback_plan;
 pub mod running_script;
+mod shortage;
 pub mod snapshot;
 pub mod stage;
-pub mod way_back;
 
 /// The boxed future that the async methods of [`PackageManager`] return.
-pub type Answer<'a, T> = BoxFuture<'a, Result<T, PackageError>>;
+pub type PackageFuture<'a, T> = BoxFuture<'a, Result<T, PackageError>>;
 
 /// The configuration and external constraints that decide which updates a check selects.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct SelectionCriteria {
     /// The `[packages]` section of the configuration.
-    pub packages: Packages,
+    pub packages: PackageSettings,
     /// The canary group that this node follows, and the versions that the group has verified.
-    pub canary: Option<(String, Ripe)>,
+    pub canary: Option<(String, SoakedVersions)>,
     /// The versions that the channel's release allows, if this node follows a release channel.
-    pub release: Option<Allowed>,
+    pub release: Option<AllowedPackages>,
 }
 
-impl Wanted {
+impl SelectionCriteria {
     /// Builds the package selection rules for the system at `layout`.
     ///
     /// # Errors
     /// If the distribution's archives are unknown, or the list of faulty versions cannot be read.
-    pub fn rules(&self, layout: &Layout) -> Result<Rules, PackageError> {
+    pub fn selection_rules(&self, layout: &Layout) -> Result<SelectionRules, PackageError> {
         let packages = &self.packages;
-        let rules = Rules::of(&packages.origins, distribution(layout));
-        let mut rules = rules.map_err(|error| PackageError::Said {
-            doing: "choosing packages",
-            said: error.to_string(),
+        let rules = SelectionRules::new(&packages.origins, read_distribution(layout));
+        let mut rules = rules.map_err(|error| PackageError::Failed {
+            operation: "choosing packages",
+            message: error.to_string(),
         })?;
         rules.allow.clone_from(&packages.allow);
         rules.deny.clone_from(&packages.deny);
-        rules.new_dependencies = packages.new_dependencies == NewDependencies::Allow;
-        rules.removals = packages.removals == Removals::Allow;
+        rules.new_dependencies = packages.new_dependencies == NewDependencyPolicy::Allow;
+        rules.removals = packages.removals == RemovalPolicy::Allow;
         rules.canary.clone_from(&self.canary);
         rules.release.clone_from(&self.release);
-        rules.faulty = faulty::recall(layout)?;
+        rules.faulty = faulty::load_faulty_versions(layout)?;
         Ok(rules)
     }
 }
 
 /// Returns this machine's distribution and dpkg architecture, the terms in which a channel release
 /// names its target system.
-pub async fn this_system() -> Result<(Distribution, String), PackageError> {
-    let arch = Command::new("dpkg").arg("--print-architecture").output().await?;
-    Ok((this_distribution(), arch.trim().to_owned()))
+pub async fn distribution_and_arch() -> Result<(Distribution, String), PackageError> {
+    let arch = HostCommand::new("dpkg").arg("--print-architecture").output().await?;
+    Ok((running_distribution(), arch.trim().to_owned()))
 }
 
 /// The result of an update check: the plan to install, and the updates that are kept back.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Resolved {
+pub struct ResolvedUpdates {
     /// The plan to install, or `None` if there is nothing to install.
     pub plan: Option<Plan>,
     /// Packages that are not updated although a newer version is available.
@@ -101,7 +103,7 @@ pub struct Resolved {
 
 /// The packages and files that the rollback of a confirmed plan would leave in place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leftovers {
+pub struct RollbackLeftovers {
     /// New packages that the running kernel needs.
     pub packages: Vec<String>,
     /// Paths that were changed after the installation.
@@ -110,16 +112,16 @@ pub struct Leftovers {
 
 /// The state that a plan's packages must be in to count as healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedPlanState {
     /// All of the plan's packages are installed.
     Installed,
     /// The plan is either completely installed or completely rolled back.
-    InstalledOrUndone,
+    InstalledOrRolledBack,
 }
 
 /// The part of a package's changelog that an update adds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct News {
+pub struct PackageChangelog {
     /// The changelog entries that are newer than the installed version.
     pub text: String,
     /// The highest urgency among the new changelog entries, if the format has urgencies.
@@ -132,105 +134,125 @@ pub struct News {
 pub trait PackageManager: fmt::Debug + Send + Sync {
     /// Determines which updates this node should install. Refreshes lockkeeper's private package
     /// lists and changes nothing else on the system.
-    fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved>;
+    fn check<'a>(&'a self, criteria: &'a SelectionCriteria) -> PackageFuture<'a, ResolvedUpdates>;
 
     /// Returns the CPU variants (`amd64v3`) whose packages the system accepts, the preferred one
     /// first.
-    fn cpu_variants(&self) -> Answer<'_, Vec<String>> {
+    fn cpu_variants(&self) -> PackageFuture<'_, Vec<String>> {
         Box::pin(ready(Ok(Vec::new())))
     }
 
     /// Returns warnings for the administrator from the last update check.
-    fn notes(&self) -> Vec<Verdict> {
+    fn check_warnings(&self) -> Vec<Verdict> {
         Vec::new()
     }
 
     /// Returns why an installation would be refused, as far as that can be detected in advance.
-    fn against(&self) -> BoxFuture<'_, Option<Refusal>> {
+    fn foreseeable_refusal(&self) -> BoxFuture<'_, Option<TransactionRefusal>> {
         std::future::ready(None).boxed()
     }
 
     /// Returns whether the plan's staged packages and its saved rollback are still intact.
-    fn is_good<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool>;
+    fn is_stage_intact<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool>;
 
     /// Downloads and verifies exactly the plan's packages, and prepares its rollback
     /// ([`plans::set_rollback_plan`]). Both are synced to disk on return.
-    fn fill<'a>(&'a self, plan: &'a Plan) -> Answer<'a, ()>;
+    fn fill_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()>;
 
     /// Checks by simulation that the staged packages alone, without network access, install exactly
     /// the plan on the current system.
-    fn prove<'a>(&'a self, plan: &'a Plan) -> Answer<'a, ()>;
+    fn test_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()>;
 
     /// Deletes a plan's staged packages and its rollback. The plan's state files are kept.
-    fn clear(&self, id: &PlanId) -> Result<(), PackageError>;
+    fn clear_stage_and_rollback(&self, id: &PlanId) -> Result<(), PackageError>;
 
     /// Like [`Self::clear_stage_and_rollback`], but keeps the rollback if
     /// [`Self::preview_rollback`] can use it.
     fn clear_stage(&self, id: &PlanId) -> Result<(), PackageError> {
-        self.clear(id)
+        self.clear_stage_and_rollback(id)
     }
 
     /// Simulates the rollback of a confirmed plan, and changes nothing on the system. The inner error says why the
     /// rollback is impossible.
-    fn preview_rollback<'a>(&'a self, _plan: &'a Plan) -> Answer<'a, Result<Leftovers, Refusal>> {
-        Box::pin(ready(Ok(Err(Refusal::RollbackUnsupported))))
+    fn preview_rollback<'a>(
+        &'a self,
+        _plan: &'a Plan,
+    ) -> PackageFuture<'a, Result<RollbackLeftovers, TransactionRefusal>> {
+        Box::pin(ready(Ok(Err(TransactionRefusal::RollbackUnsupported))))
     }
 
     /// Arranges for a [`snapshot`] to be taken before a staged plan is installed, if one is
     /// configured. The default implementation, for package managers without snapshot support, fails
     /// in that case.
-    fn arrange<'a>(&'a self, _id: &'a PlanId, choice: Snapshot) -> Answer<'a, ()> {
-        let answer = match choice {
-            Snapshot::Off => Ok(()),
-            Snapshot::Btrfs | Snapshot::LvmThin | Snapshot::Zfs => Err(PackageError::NoSnapshots),
+    fn arrange_snapshot<'a>(
+        &'a self,
+        _id: &'a PlanId,
+        choice: SnapshotBackend,
+    ) -> PackageFuture<'a, ()> {
+        let result = match choice {
+            SnapshotBackend::Off => Ok(()),
+            SnapshotBackend::Btrfs | SnapshotBackend::LvmThin | SnapshotBackend::Zfs => {
+                Err(PackageError::SnapshotsUnsupported)
+            }
         };
-        Box::pin(ready(answer))
+        Box::pin(ready(result))
     }
 
     /// Returns the packages of a staged plan that depend on or recommend the package `name`.
-    fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> Answer<'a, Vec<String>>;
+    fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> PackageFuture<'a, Vec<String>>;
 
     /// Returns the new changelog entries of one of a plan's packages, or `None` if no changelog is
     /// available.
-    fn news<'a>(&'a self, id: &'a PlanId, package: &'a PackageChange) -> Answer<'a, Option<News>>;
+    fn changelog<'a>(
+        &'a self,
+        id: &'a PlanId,
+        package: &'a PackageChange,
+    ) -> PackageFuture<'a, Option<PackageChangelog>>;
 
     /// Makes one attempt to install or roll back a plan, without network access. First finishes the
     /// work of an interrupted attempt. Waits up to `lock_timeout` for other package managers.
-    fn attempt<'a>(
+    fn attempt_transaction<'a>(
         &'a self,
         id: &'a PlanId,
-        way: Way,
-        lock_limit: Duration,
-    ) -> BoxFuture<'a, Outcome>;
+        direction: Direction,
+        lock_timeout: Duration,
+    ) -> BoxFuture<'a, TransactionOutcome>;
 
     /// Checks a plan's packages after an installation attempt, and returns one sentence for each
     /// problem.
-    fn problems<'a>(&'a self, plan: &'a Plan, expected: Expected) -> Answer<'a, Vec<String>>;
+    fn plan_problems<'a>(
+        &'a self,
+        plan: &'a Plan,
+        expected: ExpectedPlanState,
+    ) -> PackageFuture<'a, Vec<String>>;
 
     /// Returns the version of every installed package, keyed by `name:arch`. Fails if a package is
     /// broken.
-    fn installed(&self) -> Answer<'_, BTreeMap<String, String>>;
+    fn installed_versions(&self) -> PackageFuture<'_, BTreeMap<String, String>>;
 
     /// Maps each of `files` to the packages that own it. Files that no package owns are omitted.
-    fn owners<'a>(&'a self, files: &'a [String]) -> Answer<'a, BTreeMap<String, Vec<String>>>;
+    fn file_owners<'a>(
+        &'a self,
+        files: &'a [String],
+    ) -> PackageFuture<'a, BTreeMap<String, Vec<String>>>;
 
     /// Reports whether a package manager is running, and which packages are half installed.
-    fn condition(&self) -> Answer<'_, Condition>;
+    fn db_status(&self) -> PackageFuture<'_, PackageDbStatus>;
 
     /// Finishes the work of an interrupted package manager as far as possible. Waits up to
     /// `lock_timeout` for other package managers.
-    fn finish(&self, _lock_limit: Duration) -> Answer<'_, ()> {
+    fn finish_interrupted(&self, _lock_timeout: Duration) -> PackageFuture<'_, ()> {
         Box::pin(ready(Ok(())))
     }
 
     /// Returns the old kernel packages that will be removed once a staged plan is confirmed.
-    fn old_kernels<'a>(&'a self, _plan: &'a Plan) -> Answer<'a, Vec<String>> {
+    fn old_kernels<'a>(&'a self, _plan: &'a Plan) -> PackageFuture<'a, Vec<String>> {
         Box::pin(ready(Ok(Vec::new())))
     }
 
     /// Removes kernels that are no longer needed, or resumes an interrupted removal. Waits up to
     /// `lock_timeout` for other package managers.
-    fn remove_old_kernels(&self, _lock_limit: Duration) -> Answer<'_, ()> {
+    fn remove_old_kernels(&self, _lock_timeout: Duration) -> PackageFuture<'_, ()> {
         Box::pin(ready(Ok(())))
     }
 
@@ -246,9 +268,9 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::package_manager::of;
+    use crate::package_manager::detect;
 
-    fn found(files: &[(&str, &str)]) -> String {
+    fn detected_manager(files: &[(&str, &str)]) -> String {
         let dir = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = dir.path().join(path);
@@ -256,7 +278,7 @@ mod tests {
             fs::write(path, text).unwrap();
         }
         let layout = Layout::rooted(dir.path(), dir.path(), dir.path());
-        match of(&layout) {
+        match detect(&layout) {
             Ok(manager) => {
                 let text = format!("{manager:?}");
                 text.split_whitespace().next().unwrap().to_owned()
@@ -266,19 +288,23 @@ mod tests {
     }
 
     #[test]
-    fn the_package_manager_is_the_one_with_a_record_of_its_packages() {
+    fn the_package_manager_is_detected_from_the_package_database() {
         let dpkg = ("var/lib/dpkg/status", "");
         let rpm = ("var/lib/rpm/rpmdb.sqlite", "");
         let debian = ("etc/os-release", "ID=raspbian\nID_LIKE=debian\n");
-        assert_eq!(found(&[dpkg]), "Apt");
-        assert_eq!(found(&[rpm]), "Dnf");
-        assert_eq!(found(&[dpkg, rpm, debian]), "Apt");
-        assert_eq!(found(&[dpkg, rpm, ("etc/os-release", "ID=fedora\n")]), "Dnf");
-        for (files, words) in [
+        assert_eq!(detected_manager(&[dpkg]), "Apt");
+        assert_eq!(detected_manager(&[rpm]), "Dnf");
+        assert_eq!(detected_manager(&[dpkg, rpm, debian]), "Apt");
+        assert_eq!(detected_manager(&[dpkg, rpm, ("etc/os-release", "ID=fedora\n")]), "Dnf");
+        for (files, expected_error) in [
             (&[][..], "neither a dpkg status file nor an rpm database"),
             (&[dpkg, rpm][..], "both a dpkg status file and an rpm database"),
         ] {
-            assert!(found(files).ends_with(words), "{}", found(files));
+            assert!(
+                detected_manager(files).ends_with(expected_error),
+                "{}",
+                detected_manager(files)
+            );
         }
     }
 }

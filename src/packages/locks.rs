@@ -34,15 +34,15 @@ pub fn is_free(path: &Path) -> Result<bool, PackageError> {
 
 /// Returns the process that holds a write lock on `path`, if any. Reads `/proc/locks` instead of
 /// taking the lock, so that no package manager fails because of this test.
-pub fn writer(path: &Path) -> Result<Option<LockHolder>, PackageError> {
+pub fn write_lock_holder(path: &Path) -> Result<Option<LockHolder>, PackageError> {
     let file = match fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         meta => meta.map_err(PackageError::io("read", path))?,
     };
     let locks = Path::new("/proc/locks");
     let locks = fs::read_to_string(locks).map_err(PackageError::io("read", locks))?;
-    let found = holders(&locks, file.ino()).find(|pid| has_open(*pid, &file));
-    Ok(found.map(|pid| LockHolder { process: Some(process(pid)), path: path.into() }))
+    let found = write_lock_pids(&locks, file.ino()).find(|pid| has_open(*pid, &file));
+    Ok(found.map(|pid| LockHolder { process: Some(describe_process(pid)), path: path.into() }))
 }
 
 /// Returns whether process `pid` has `file` open. The inode number in `/proc/locks` is not enough,
@@ -58,7 +58,7 @@ fn has_open(pid: u32, file: &Metadata) -> bool {
     })
 }
 
-fn process(pid: u32) -> String {
+fn describe_process(pid: u32) -> String {
     match fs::read_to_string(format!("/proc/{pid}/comm")) {
         Ok(comm) => format!("{} (pid {pid})", comm.trim()),
         Err(_) => format!("pid {pid}"),
@@ -67,16 +67,19 @@ fn process(pid: u32) -> String {
 
 /// Identifies the holder of a lock that is known to be taken.
 #[must_use]
-pub(crate) fn who_holds(path: &Path) -> LockHolder {
+pub(crate) fn identify_holder(path: &Path) -> LockHolder {
     let inode = fs::metadata(path).map_or(0, |meta| meta.ino());
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
-    LockHolder { process: holders(&locks, inode).next().map(process), path: path.into() }
+    LockHolder {
+        process: write_lock_pids(&locks, inode).next().map(describe_process),
+        path: path.into(),
+    }
 }
 
 /// Parses the contents of `/proc/locks`, and returns the pids that hold a write lock on `inode`.
 ///
 /// Only the inode is compared: stacked file systems show another device here than `stat` does.
-fn holders(locks: &str, inode: u64) -> impl Iterator<Item = u32> {
+fn write_lock_pids(locks: &str, inode: u64) -> impl Iterator<Item = u32> {
     locks.lines().filter_map(move |line| {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [_, _, _, "WRITE", pid, file, ..] = words[..] else { return None };
@@ -90,19 +93,19 @@ mod tests {
     use super::*;
 
     fn holder(locks: &str, inode: u64) -> Option<u32> {
-        holders(locks, inode).next()
+        write_lock_pids(locks, inode).next()
     }
 
     const LOCKS: &str = include_str!("../../tests/fixtures/apt/debian-12/proc-locks.txt");
 
     #[test]
-    fn the_holder_is_found_by_its_file() {
+    fn the_holder_is_found_by_inode() {
         assert_eq!(holder(LOCKS, 10_258_359), Some(11_070));
         assert_eq!(holder(LOCKS, 1_041_468), Some(10_755));
     }
 
     #[test]
-    fn waiters_readers_and_nameless_holders_are_nobody() {
+    fn waiters_and_locks_without_a_pid_are_not_holders() {
         assert_eq!(holder(LOCKS, 1), None);
         // An open-file-description lock has no process (-1).
         assert_eq!(holder(LOCKS, 1_041_473), None);

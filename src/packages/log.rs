@@ -17,7 +17,7 @@ const MAX_READ_BYTES: u64 = 8 << 20;
 
 /// The log of one transaction attempt. All attempts append to the same file.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub(crate) struct TransactionLog {
     path: PathBuf,
     /// The open log file, which the package manager and its child processes write to.
     pub file: File,
@@ -25,7 +25,7 @@ pub(crate) struct Log {
     start: u64,
 }
 
-impl Log {
+impl TransactionLog {
     /// Opens the log file for appending, creating it if necessary.
     pub fn open(path: PathBuf) -> Result<Self, PackageError> {
         let open = || {
@@ -39,7 +39,8 @@ impl Log {
 
     /// Returns the output of the current attempt, limited to its last `MAX_READ_BYTES`.
     pub fn read(&self) -> Result<String, PackageError> {
-        tail(&self.path, self.start, MAX_READ_BYTES).map_err(PackageError::io("read", &self.path))
+        read_tail(&self.path, self.start, MAX_READ_BYTES)
+            .map_err(PackageError::io("read", &self.path))
     }
 
     /// Like [`Self::read`], but empty if the log is unreadable, which must not change a transaction's outcome.
@@ -51,7 +52,7 @@ impl Log {
 
 /// Returns the text of a file from offset `start`, or only its last `limit` bytes if that is
 /// shorter.
-pub(super) fn tail(path: &Path, start: u64, limit: u64) -> io::Result<String> {
+pub(super) fn read_tail(path: &Path, start: u64, limit: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(limit).max(start)))?;
@@ -71,7 +72,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("apply.log");
         std::fs::write(&path, "an earlier attempt\n").unwrap();
-        let mut log = Log::open(path).unwrap();
+        let mut log = TransactionLog::open(path).unwrap();
         log.file.write_all(b"this one\n").unwrap();
         assert_eq!(log.read().unwrap(), "this one\n");
         log.file.set_len(2 * MAX_READ_BYTES).unwrap();

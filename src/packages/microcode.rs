@@ -12,7 +12,7 @@ use lockkeeper_host::{boot::is_container, clock, layout::Layout};
 /// The properties of a CPU that select its microcode, and the revision that it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Processor {
-    maker: Maker,
+    vendor: CpuVendor,
     family: u32,
     model: u32,
     stepping: u32,
@@ -23,7 +23,7 @@ struct Processor {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Maker {
+enum CpuVendor {
     Intel,
     Amd,
 }
@@ -34,18 +34,19 @@ pub fn evidence(layout: &Layout) -> Evidence {
     if is_container(layout) {
         return Evidence::No;
     }
-    let found = processor(layout).and_then(|processor| newer(layout, processor));
+    let found =
+        detect_processor(layout).and_then(|processor| newer_microcode_reason(layout, processor));
     found.map_or(Evidence::No, |reason| Evidence::Yes { reasons: vec![reason] })
 }
 
-fn newer(layout: &Layout, processor: Processor) -> Option<String> {
-    let path = layout.at("lib/firmware").join(processor.file());
-    let up = i64::try_from(clock::since_boot().as_secs()).ok()?;
-    if fs::metadata(&path).ok()?.ctime() < clock::wall().as_second() - up {
+fn newer_microcode_reason(layout: &Layout, processor: Processor) -> Option<String> {
+    let path = layout.system_path("lib/firmware").join(processor.firmware_path());
+    let uptime_secs = i64::try_from(clock::since_boot().as_secs()).ok()?;
+    if fs::metadata(&path).ok()?.ctime() < clock::wall().as_second() - uptime_secs {
         // The file predates this boot, which did not load it, so another boot would not either.
         return None;
     }
-    let installed = processor.newest(&fs::read(&path).ok()?)?;
+    let installed = processor.newest_revision(&fs::read(&path).ok()?)?;
     let running = processor.revision;
     (installed > running)
         .then(|| format!("microcode {installed:#x} is installed, {running:#x} runs"))
@@ -53,17 +54,17 @@ fn newer(layout: &Layout, processor: Processor) -> Option<String> {
 
 /// Identifies the first CPU. Returns `None` in a virtual machine, where the host loads the
 /// microcode.
-fn processor(layout: &Layout) -> Option<Processor> {
-    let folder = layout.at("sys/devices/system/cpu/cpu0/microcode");
+fn detect_processor(layout: &Layout) -> Option<Processor> {
+    let dir = layout.system_path("sys/devices/system/cpu/cpu0/microcode");
     let number = |name: &str| {
-        let text = fs::read_to_string(folder.join(name)).ok()?;
+        let text = fs::read_to_string(dir.join(name)).ok()?;
         u32::from_str_radix(text.trim().trim_start_matches("0x"), 16).ok()
     };
-    let about = fs::read_to_string(layout.at("proc/cpuinfo")).ok()?;
-    parse(&about, number("version")?, number("processor_flags").unwrap_or(0))
+    let cpuinfo = fs::read_to_string(layout.system_path("proc/cpuinfo")).ok()?;
+    parse_cpuinfo(&cpuinfo, number("version")?, number("processor_flags").unwrap_or(0))
 }
 
-fn parse(cpuinfo: &str, revision: u32, platform: u32) -> Option<Processor> {
+fn parse_cpuinfo(cpuinfo: &str, revision: u32, platform: u32) -> Option<Processor> {
     let first = cpuinfo.split("\n\n").next()?;
     let field = |name: &str| {
         let pairs = first.lines().filter_map(|line| line.split_once(':'));
@@ -73,13 +74,13 @@ fn parse(cpuinfo: &str, revision: u32, platform: u32) -> Option<Processor> {
         return None;
     }
     let number = |name: &str| field(name)?.parse().ok();
-    let maker = match field("vendor_id")? {
-        "GenuineIntel" => Maker::Intel,
-        "AuthenticAMD" => Maker::Amd,
+    let vendor = match field("vendor_id")? {
+        "GenuineIntel" => CpuVendor::Intel,
+        "AuthenticAMD" => CpuVendor::Amd,
         _ => return None,
     };
     Some(Processor {
-        maker,
+        vendor,
         family: number("cpu family")?,
         model: number("model")?,
         stepping: number("stepping")?,
@@ -90,12 +91,12 @@ fn parse(cpuinfo: &str, revision: u32, platform: u32) -> Option<Processor> {
 
 impl Processor {
     /// Returns the path of this CPU's microcode file below `/lib/firmware`, as the kernel names it.
-    fn file(self) -> String {
-        let Self { maker, family, model, stepping, .. } = self;
-        match maker {
-            Maker::Intel => format!("intel-ucode/{family:02x}-{model:02x}-{stepping:02x}"),
-            Maker::Amd if family < 0x15 => "amd-ucode/microcode_amd.bin".to_owned(),
-            Maker::Amd => format!("amd-ucode/microcode_amd_fam{family:02x}h.bin"),
+    fn firmware_path(self) -> String {
+        let Self { vendor, family, model, stepping, .. } = self;
+        match vendor {
+            CpuVendor::Intel => format!("intel-ucode/{family:02x}-{model:02x}-{stepping:02x}"),
+            CpuVendor::Amd if family < 0x15 => "amd-ucode/microcode_amd.bin".to_owned(),
+            CpuVendor::Amd => format!("amd-ucode/microcode_amd_fam{family:02x}h.bin"),
         }
     }
 
@@ -108,35 +109,39 @@ impl Processor {
     }
 
     /// Returns the newest microcode revision for this CPU in the contents of a firmware file.
-    fn newest(self, file: &[u8]) -> Option<u32> {
-        match self.maker {
-            Maker::Intel => self.newest_of_intel(file),
-            Maker::Amd => self.newest_of_amd(file),
+    fn newest_revision(self, file: &[u8]) -> Option<u32> {
+        match self.vendor {
+            CpuVendor::Intel => self.newest_intel_revision(file),
+            CpuVendor::Amd => self.newest_amd_revision(file),
         }
     }
 
     /// Parses Intel's format: a sequence of updates, each with a 48-byte header (Intel SDM, volume
     /// 3, "Microcode Update"). A table after an update's data lists further processors that it
     /// applies to.
-    fn newest_of_intel(self, mut file: &[u8]) -> Option<u32> {
+    fn newest_intel_revision(self, mut file: &[u8]) -> Option<u32> {
         let mut newest = None;
         while !file.is_empty() {
-            let (data, total) = match (word(file, 28)?, word(file, 32)?) {
+            let (data, total) = match (read_u32_le(file, 28)?, read_u32_le(file, 32)?) {
                 (0, _) => (2000, 2048),
                 (data, total) => (data as usize, total as usize),
             };
             let update = file.get(..total).filter(|update| update.len() >= 48)?;
             let fits = |at: usize, flags: usize| {
-                let platforms = word(update, flags)?;
-                let ours = platforms & self.platform != 0 || platforms == self.platform;
-                Some(word(update, at)? == self.signature() && ours)
+                let platforms = read_u32_le(update, flags)?;
+                let is_our_platform = platforms & self.platform != 0 || platforms == self.platform;
+                Some(read_u32_le(update, at)? == self.signature() && is_our_platform)
             };
             let table = 48 + data;
-            let more = if total > table { word(update, table)? as usize } else { 0 };
-            let places = (0..more).map(|n| table + 20 + 12 * n).map(|at| (at, at + 4));
-            if [(12, 24)].into_iter().chain(places).any(|(at, flags)| fits(at, flags) == Some(true))
+            let extended_count =
+                if total > table { read_u32_le(update, table)? as usize } else { 0 };
+            let offsets = (0..extended_count).map(|n| table + 20 + 12 * n).map(|at| (at, at + 4));
+            if [(12, 24)]
+                .into_iter()
+                .chain(offsets)
+                .any(|(at, flags)| fits(at, flags) == Some(true))
             {
-                newest = newest.max(Some(word(update, 4)?));
+                newest = newest.max(Some(read_u32_le(update, 4)?));
             }
             file = &file[total..];
         }
@@ -145,22 +150,23 @@ impl Processor {
 
     /// Parses AMD's format: a table that maps processor signatures to equivalence ids, followed by
     /// patches for these ids. This follows the kernel's `arch/x86/kernel/cpu/microcode/amd.c`.
-    fn newest_of_amd(self, file: &[u8]) -> Option<u32> {
+    fn newest_amd_revision(self, file: &[u8]) -> Option<u32> {
         const MAGIC: u32 = 0x0041_4d44;
-        if word(file, 0)? != MAGIC || word(file, 4)? != 0 {
+        if read_u32_le(file, 0)? != MAGIC || read_u32_le(file, 4)? != 0 {
             return None;
         }
-        let length = word(file, 8)? as usize;
+        let length = read_u32_le(file, 8)? as usize;
         let table = file.get(12..12 + length)?;
-        let row = table.chunks_exact(16).find(|row| word(row, 0) == Some(self.signature()))?;
-        let kind = half(row, 12)?;
+        let row =
+            table.chunks_exact(16).find(|row| read_u32_le(row, 0) == Some(self.signature()))?;
+        let equivalence_id = read_u16_le(row, 12)?;
         let mut rest = &file[12 + length..];
         let mut newest = None;
         // Stop at the first section that is not a patch: a table for other processors may follow.
-        while word(rest, 0) == Some(1) {
-            let patch = rest.get(8..8 + word(rest, 4)? as usize)?;
-            if half(patch, 24)? == kind {
-                newest = newest.max(Some(word(patch, 4)?));
+        while read_u32_le(rest, 0) == Some(1) {
+            let patch = rest.get(8..8 + read_u32_le(rest, 4)? as usize)?;
+            if read_u16_le(patch, 24)? == equivalence_id {
+                newest = newest.max(Some(read_u32_le(patch, 4)?));
             }
             rest = &rest[8 + patch.len()..];
         }
@@ -168,11 +174,11 @@ impl Processor {
     }
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u32> {
+fn read_u32_le(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
 }
 
-fn half(bytes: &[u8], at: usize) -> Option<u16> {
+fn read_u16_le(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_le_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
 }
 
@@ -184,7 +190,7 @@ mod tests {
         model name\t: Intel(R) Xeon(R)\nstepping\t: 4\nmicrocode\t: 0x2006e05\nflags\t\t: fpu vme sse2\n\n\
         processor\t: 1\n";
     const INTEL: Processor = Processor {
-        maker: Maker::Intel,
+        vendor: CpuVendor::Intel,
         family: 6,
         model: 85,
         stepping: 4,
@@ -192,7 +198,7 @@ mod tests {
         revision: 0x0200_6e05,
     };
     const AMD: Processor = Processor {
-        maker: Maker::Amd,
+        vendor: CpuVendor::Amd,
         family: 0x19,
         model: 0x11,
         stepping: 1,
@@ -206,7 +212,7 @@ mod tests {
 
     /// Builds an Intel microcode update with four words of data, and `more` as its extended
     /// signature table.
-    fn intel(revision: u32, signature: u32, flags: u32, more: &[(u32, u32)]) -> Vec<u8> {
+    fn intel_update(revision: u32, signature: u32, flags: u32, more: &[(u32, u32)]) -> Vec<u8> {
         let table = if more.is_empty() { 0 } else { 20 + 12 * u32::try_from(more.len()).unwrap() };
         let mut words =
             vec![1, revision, 0, signature, 0, 1, flags, 16, 48 + 16 + table, 0, 0, 0, 7, 7, 7, 7];
@@ -217,7 +223,7 @@ mod tests {
         bytes(&words)
     }
 
-    fn amd(signature: u32, kind: u32, patches: &[(u32, u32)]) -> Vec<u8> {
+    fn amd_container(signature: u32, kind: u32, patches: &[(u32, u32)]) -> Vec<u8> {
         let table = [0x0aa0_0f02, 0, 0, 0x00ff, signature, 0, 0, kind, 0, 0, 0, 0];
         let mut words = vec![0x0041_4d44, 0, 48];
         words.extend(table);
@@ -228,45 +234,45 @@ mod tests {
     }
 
     #[test]
-    fn the_processor_is_told_by_its_first_core_and_a_guest_has_none() {
-        assert_eq!(parse(CPUINFO, 0x0200_6e05, 0x80), Some(INTEL));
-        assert_eq!(INTEL.file(), "intel-ucode/06-55-04");
+    fn the_first_core_identifies_the_cpu_and_guests_are_ignored() {
+        assert_eq!(parse_cpuinfo(CPUINFO, 0x0200_6e05, 0x80), Some(INTEL));
+        assert_eq!(INTEL.firmware_path(), "intel-ucode/06-55-04");
         assert_eq!(INTEL.signature(), 0x0005_0654);
-        assert_eq!(AMD.file(), "amd-ucode/microcode_amd_fam19h.bin");
+        assert_eq!(AMD.firmware_path(), "amd-ucode/microcode_amd_fam19h.bin");
         assert_eq!(AMD.signature(), 0x00a1_0f11);
         let guest = CPUINFO.replace("sse2", "sse2 hypervisor");
-        assert_eq!(parse(&guest, 1, 1), None);
-        assert_eq!(parse("", 1, 1), None);
-        assert_eq!(parse(&CPUINFO.replace("GenuineIntel", "Other"), 1, 1), None);
+        assert_eq!(parse_cpuinfo(&guest, 1, 1), None);
+        assert_eq!(parse_cpuinfo("", 1, 1), None);
+        assert_eq!(parse_cpuinfo(&CPUINFO.replace("GenuineIntel", "Other"), 1, 1), None);
     }
 
     #[test]
-    fn the_newest_of_intels_updates_for_this_platform_counts() {
+    fn the_newest_intel_revision_for_this_platform_is_found() {
         let ours = INTEL.signature();
         let file = [
-            intel(5, ours, 0x80, &[]),
-            intel(9, ours, 0x01, &[]),
-            intel(7, 0x0005_0653, 0x80, &[(0x0005_0657, 0xff), (ours, 0x81)]),
-            intel(8, 0x0005_0653, 0x80, &[]),
+            intel_update(5, ours, 0x80, &[]),
+            intel_update(9, ours, 0x01, &[]),
+            intel_update(7, 0x0005_0653, 0x80, &[(0x0005_0657, 0xff), (ours, 0x81)]),
+            intel_update(8, 0x0005_0653, 0x80, &[]),
         ]
         .concat();
-        assert_eq!(INTEL.newest(&file), Some(7));
-        assert_eq!(INTEL.newest(&intel(8, 0x0005_0653, 0x80, &[])), None);
-        assert_eq!(INTEL.newest(&file[..100]), None);
-        assert_eq!(INTEL.newest(&[0; 64]), None);
+        assert_eq!(INTEL.newest_revision(&file), Some(7));
+        assert_eq!(INTEL.newest_revision(&intel_update(8, 0x0005_0653, 0x80, &[])), None);
+        assert_eq!(INTEL.newest_revision(&file[..100]), None);
+        assert_eq!(INTEL.newest_revision(&[0; 64]), None);
     }
 
     #[test]
-    fn the_newest_of_amds_patches_for_this_kind_counts() {
-        let file = amd(AMD.signature(), 0xa111, &[(3, 0xa111), (9, 0xa112), (5, 0xa111)]);
-        assert_eq!(AMD.newest(&file), Some(5));
-        assert_eq!(AMD.newest(&amd(0x00a1_0f12, 0xa112, &[(9, 0xa112)])), None);
-        assert_eq!(AMD.newest(&file[..70]), None);
-        assert_eq!(AMD.newest(&[0; 64]), None);
+    fn the_newest_amd_revision_for_this_cpu_is_found() {
+        let file = amd_container(AMD.signature(), 0xa111, &[(3, 0xa111), (9, 0xa112), (5, 0xa111)]);
+        assert_eq!(AMD.newest_revision(&file), Some(5));
+        assert_eq!(AMD.newest_revision(&amd_container(0x00a1_0f12, 0xa112, &[(9, 0xa112)])), None);
+        assert_eq!(AMD.newest_revision(&file[..70]), None);
+        assert_eq!(AMD.newest_revision(&[0; 64]), None);
     }
 
     #[test]
-    fn only_a_newer_revision_that_came_since_this_boot_is_a_reason() {
+    fn only_a_newer_revision_installed_since_boot_needs_a_reboot() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::rooted(dir.path(), dir.path(), &dir.path().join("apt.conf"));
         let write = |path: &str, content: &[u8]| {
@@ -279,9 +285,9 @@ mod tests {
         write("sys/devices/system/cpu/cpu0/microcode/version", b"0x2006e05\n");
         write("sys/devices/system/cpu/cpu0/microcode/processor_flags", b"0x80\n");
         assert_eq!(evidence(&layout), Evidence::No);
-        write("lib/firmware/intel-ucode/06-55-04", &intel(0x0200_6e05, 0x50654, 0x80, &[]));
+        write("lib/firmware/intel-ucode/06-55-04", &intel_update(0x0200_6e05, 0x50654, 0x80, &[]));
         assert_eq!(evidence(&layout), Evidence::No);
-        write("lib/firmware/intel-ucode/06-55-04", &intel(0x0200_7006, 0x50654, 0x80, &[]));
+        write("lib/firmware/intel-ucode/06-55-04", &intel_update(0x0200_7006, 0x50654, 0x80, &[]));
         let reasons = vec!["microcode 0x2007006 is installed, 0x2006e05 runs".to_owned()];
         assert_eq!(evidence(&layout), Evidence::Yes { reasons });
     }

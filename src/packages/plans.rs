@@ -8,15 +8,15 @@ use std::{
 };
 
 use jiff::Timestamp;
-use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::{
-    channel::followed::Source,
+    channel::release_state::PlanRelease,
     packages::plan::{Plan, PlanId},
 };
 use lockkeeper_host::{layout::Layout, state_file};
 use serde::{Deserialize, Serialize};
 
-use super::{PackageError, durable, snapshot::Arranged, way_back::WayBack};
+use super::{PackageError, durable, rollback_plan::RollbackPlan, snapshot::ArrangedSnapshot};
 
 const SCHEMA: u32 = 1;
 /// The subdirectory of a plan with the files that its rollback replaced in /etc. It is never deleted.
@@ -24,77 +24,77 @@ pub const REPLACED: &str = "replaced";
 
 /// Wraps the content of a state file with the schema version that readers check first.
 #[derive(Serialize, Deserialize)]
-struct Document<T> {
+struct VersionedPlanFile<T> {
     schema: u32,
     #[serde(flatten)]
     content: T,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Attempts {
+struct AttemptsFile {
     started: u32,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Holds {
+struct HeldPackagesFile {
     held: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Notes {
+struct RollbackNotesFile {
     notes: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Chosen {
+struct RulesIdFile {
     by: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Of {
-    release: Source,
+struct PlanReleaseFile {
+    release: PlanRelease,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Confirmed {
+struct ConfirmationFile {
     at: Timestamp,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Nothing {}
+struct StagedMarker {}
 
 /// Selects one of a plan's two transactions: its installation or its rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     /// Install the plan.
-    There,
+    Apply,
     /// Restore the state from before the plan was installed.
-    Back,
+    Rollback,
 }
 
-impl Way {
+impl Direction {
     /// Returns the executor subcommand that runs this transaction in its transient unit.
     #[must_use]
-    pub fn verb(self) -> &'static str {
+    pub fn subcommand(self) -> &'static str {
         match self {
-            Self::There => "run-apply",
-            Self::Back => "run-undo",
+            Self::Apply => "run-apply",
+            Self::Rollback => "run-undo",
         }
     }
 }
 
-impl Way {
-    fn attempts(self) -> &'static str {
+impl Direction {
+    fn attempts_file_name(self) -> &'static str {
         match self {
-            Self::There => "attempts.json",
-            Self::Back => "back-attempts.json",
+            Self::Apply => "attempts.json",
+            Self::Rollback => "back-attempts.json",
         }
     }
 
-    fn result(self) -> &'static str {
+    fn result_file_name(self) -> &'static str {
         match self {
-            Self::There => "result.json",
-            Self::Back => "back-result.json",
+            Self::Apply => "result.json",
+            Self::Rollback => "back-result.json",
         }
     }
 }
@@ -102,21 +102,17 @@ impl Way {
 /// How the installation or the rollback of a plan ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
-pub enum Outcome {
+pub enum TransactionOutcome {
     /// Every package is in the intended state.
     #[serde(alias = "applied")]
     Complete,
     /// The transaction was refused, and nothing was changed.
-    Refused {
-        reason: String,
-    },
+    Refused { reason: String },
     /// The system may have been changed, and is not in the intended state.
-    Failed {
-        reason: String,
-    },
+    Failed { reason: String },
 }
 
-impl fmt::Display for Outcome {
+impl fmt::Display for TransactionOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Complete => f.write_str("complete"),
@@ -126,65 +122,72 @@ impl fmt::Display for Outcome {
     }
 }
 
-fn file(layout: &Layout, id: &PlanId, name: &str) -> PathBuf {
-    layout.plan(id).join(name)
+fn plan_file(layout: &Layout, id: &PlanId, name: &str) -> PathBuf {
+    layout.plan_dir(id).join(name)
 }
 
-fn write<T: Serialize>(path: &Path, content: T) -> Result<(), PackageError> {
-    Ok(state_file::write(path, &Document { schema: SCHEMA, content })?)
+fn write_plan_file<T: Serialize>(path: &Path, content: T) -> Result<(), PackageError> {
+    Ok(state_file::write(path, &VersionedPlanFile { schema: SCHEMA, content })?)
 }
 
-fn read<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, PackageError> {
-    Ok(state_file::read::<Document<T>>(path, SCHEMA)?.map(|document| document.content))
+fn read_plan_file<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, PackageError> {
+    Ok(state_file::read::<VersionedPlanFile<T>>(path, SCHEMA)?.map(|document| document.content))
 }
 
 /// Stores a plan so that it can be staged, together with the id of the rules that selected it
 /// (`rules_id`) and its channel release, if any. Does nothing while a transaction of the plan is
 /// under way, because the versions that it upgrades from must no longer change.
-pub fn remember(
+pub fn store_plan(
     layout: &Layout,
     plan: &Plan,
-    choice: &str,
-    release: Option<&Source>,
+    rules_id: &str,
+    release: Option<&PlanRelease>,
 ) -> Result<(), PackageError> {
     if is_under_way(layout, &plan.id)? {
         return Ok(());
     }
-    let all = if plan.image.is_some() { layout.systems() } else { layout.plans() };
-    let folder = all.join(plan.id.as_str());
-    if !folder.exists() {
-        durable::folder(&folder)?;
-        durable::sync(&all)?;
+    let parent_dir =
+        if plan.image.is_some() { layout.image_plans_dir() } else { layout.plans_dir() };
+    let dir = parent_dir.join(plan.id.as_str());
+    if !dir.exists() {
+        durable::create_dir(&dir)?;
+        durable::sync(&parent_dir)?;
     }
-    set_source(layout, &plan.id, release)?;
-    write(&folder.join("chosen.json"), Chosen { by: choice.to_owned() })?;
-    write(&folder.join("plan.json"), plan)
+    set_release_source(layout, &plan.id, release)?;
+    write_plan_file(&dir.join("chosen.json"), RulesIdFile { by: rules_id.to_owned() })?;
+    write_plan_file(&dir.join("plan.json"), plan)
 }
 
 /// Returns the id of the selection rules that last selected the plan, or `None` if none is stored.
-pub fn choice(layout: &Layout, id: &PlanId) -> Result<Option<String>, PackageError> {
-    Ok(read::<Chosen>(&file(layout, id, "chosen.json"))?.map(|chosen| chosen.by))
+pub fn selection_rules_id(layout: &Layout, id: &PlanId) -> Result<Option<String>, PackageError> {
+    Ok(read_plan_file::<RulesIdFile>(&plan_file(layout, id, "chosen.json"))?
+        .map(|chosen| chosen.by))
 }
 
 /// Stores which channel release a plan belongs to. `None` deletes that information.
-fn set_source(layout: &Layout, id: &PlanId, release: Option<&Source>) -> Result<(), PackageError> {
-    let path = file(layout, id, "release.json");
+fn set_release_source(
+    layout: &Layout,
+    id: &PlanId,
+    release: Option<&PlanRelease>,
+) -> Result<(), PackageError> {
+    let path = plan_file(layout, id, "release.json");
     match release {
-        Some(release) => write(&path, Of { release: release.clone() }),
+        Some(release) => write_plan_file(&path, PlanReleaseFile { release: release.clone() }),
         None => Ok(state_file::remove(&path)?),
     }
 }
 
 /// Returns the channel release that a plan belongs to, if any.
-pub fn source(layout: &Layout, id: &PlanId) -> Result<Option<Source>, PackageError> {
-    Ok(read::<Of>(&file(layout, id, "release.json"))?.map(|of| of.release))
+pub fn release_source(layout: &Layout, id: &PlanId) -> Result<Option<PlanRelease>, PackageError> {
+    Ok(read_plan_file::<PlanReleaseFile>(&plan_file(layout, id, "release.json"))?
+        .map(|stored| stored.release))
 }
 
 /// Loads a stored plan, and verifies that its contents match its id.
 pub fn load(layout: &Layout, id: &PlanId) -> Result<Plan, PackageError> {
-    let plan: Plan =
-        read(&file(layout, id, "plan.json"))?.ok_or_else(|| PackageError::NoPlan(id.clone()))?;
-    if plan.id != *id || !plan.is_itself() {
+    let plan: Plan = read_plan_file(&plan_file(layout, id, "plan.json"))?
+        .ok_or_else(|| PackageError::NoPlan(id.clone()))?;
+    if plan.id != *id || !plan.has_valid_id() {
         let why = "the contents of plan.json do not match the plan's id".to_owned();
         return Err(PackageError::Damaged { id: id.clone(), why });
     }
@@ -194,92 +197,104 @@ pub fn load(layout: &Layout, id: &PlanId) -> Result<Plan, PackageError> {
 /// Returns whether an update check has stored the plan, and it has not been pruned since.
 #[must_use]
 pub fn exists(layout: &Layout, id: &PlanId) -> bool {
-    file(layout, id, "plan.json").exists()
+    plan_file(layout, id, "plan.json").exists()
 }
 
 /// Returns whether the plan is marked as completely staged.
 #[must_use]
 pub fn is_staged(layout: &Layout, id: &PlanId) -> bool {
-    file(layout, id, "staged").exists()
+    plan_file(layout, id, "staged").exists()
 }
 
 /// Durably marks the plan as completely staged.
-pub fn publish(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    write(&file(layout, id, "staged"), Nothing {})
+pub fn mark_staged(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    write_plan_file(&plan_file(layout, id, "staged"), StagedMarker {})
 }
 
 /// Removes the plan's "staged" marker. Call this before changing any staged file.
-pub fn withdraw(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    Ok(state_file::remove(&file(layout, id, "staged"))?)
+pub fn unmark_staged(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    Ok(state_file::remove(&plan_file(layout, id, "staged"))?)
 }
 
 /// Returns a shell glob for the path of a transaction's log, if the log exists. The glob
 /// abbreviates the plan id, which would otherwise fill a line.
 #[must_use]
-pub fn log_pattern(layout: &Layout, id: &PlanId, way: Way) -> Option<String> {
-    let name = if way == Way::There { "apply.log" } else { "undo.log" };
-    let pattern = || format!("{}/{}*/{name}", layout.plans().display(), id.short());
-    file(layout, id, name).exists().then(pattern)
+pub fn log_pattern(layout: &Layout, id: &PlanId, direction: Direction) -> Option<String> {
+    let name = if direction == Direction::Apply { "apply.log" } else { "undo.log" };
+    let pattern = || format!("{}/{}*/{name}", layout.plans_dir().display(), id.short());
+    plan_file(layout, id, name).exists().then(pattern)
 }
 
 /// Returns how often the plan's installation or rollback has been started.
-pub fn attempts(layout: &Layout, id: &PlanId, way: Way) -> Result<u32, PackageError> {
-    Ok(read::<Attempts>(&file(layout, id, way.attempts()))?.map_or(0, |a| a.started))
+pub fn attempts(layout: &Layout, id: &PlanId, direction: Direction) -> Result<u32, PackageError> {
+    Ok(read_plan_file::<AttemptsFile>(&plan_file(layout, id, direction.attempts_file_name()))?
+        .map_or(0, |a| a.started))
 }
 
 /// Stores the number of attempts; call this before starting one. Also reserves disk space, so that
 /// the result can be stored even if the transaction fills the disk.
-pub fn count_attempts(
+pub fn set_attempts(
     layout: &Layout,
     id: &PlanId,
-    way: Way,
+    direction: Direction,
     started: u32,
 ) -> Result<(), PackageError> {
-    write(&file(layout, id, way.attempts()), Attempts { started })?;
-    state_file::reserve(&layout.plan(id));
+    write_plan_file(
+        &plan_file(layout, id, direction.attempts_file_name()),
+        AttemptsFile { started },
+    )?;
+    state_file::reserve_space(&layout.plan_dir(id));
     Ok(())
 }
 
 /// Returns how the plan's installation or rollback ended, or `None` if it has not.
-pub fn result(layout: &Layout, id: &PlanId, way: Way) -> Result<Option<Outcome>, PackageError> {
-    read(&file(layout, id, way.result()))
+pub fn result(
+    layout: &Layout,
+    id: &PlanId,
+    direction: Direction,
+) -> Result<Option<TransactionOutcome>, PackageError> {
+    read_plan_file(&plan_file(layout, id, direction.result_file_name()))
 }
 
 /// Stores how a transaction ended, and releases the disk space that was reserved for that.
 pub fn set_result(
     layout: &Layout,
     id: &PlanId,
-    way: Way,
-    outcome: &Outcome,
+    direction: Direction,
+    outcome: &TransactionOutcome,
 ) -> Result<(), PackageError> {
-    let path = file(layout, id, way.result());
-    write(&path, outcome)?;
-    let _ = state_file::give_way(&path);
+    let path = plan_file(layout, id, direction.result_file_name());
+    write_plan_file(&path, outcome)?;
+    let _ = state_file::release_reserve(&path);
     Ok(())
 }
 
 /// Deletes the result of a finished transaction, so that it can run again. The attempt count is
 /// deleted first: after an interruption in between, the result is still valid.
-pub fn forget_result(layout: &Layout, id: &PlanId, way: Way) -> Result<(), PackageError> {
-    state_file::remove(&file(layout, id, way.attempts()))?;
-    if way == Way::Back {
-        state_file::remove(&file(layout, id, "holds.json"))?;
-        state_file::remove(&file(layout, id, "back-notes.json"))?;
+pub fn clear_result(
+    layout: &Layout,
+    id: &PlanId,
+    direction: Direction,
+) -> Result<(), PackageError> {
+    state_file::remove(&plan_file(layout, id, direction.attempts_file_name()))?;
+    if direction == Direction::Rollback {
+        state_file::remove(&plan_file(layout, id, "holds.json"))?;
+        state_file::remove(&plan_file(layout, id, "back-notes.json"))?;
     }
-    Ok(state_file::remove(&file(layout, id, way.result()))?)
+    Ok(state_file::remove(&plan_file(layout, id, direction.result_file_name()))?)
 }
 
 /// Returns whether the plan's installation or rollback has started and not ended.
 pub fn is_under_way(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
-    let open = |way| -> Result<bool, PackageError> {
-        Ok(attempts(layout, id, way)? > 0 && result(layout, id, way)?.is_none())
+    let is_unfinished = |direction| -> Result<bool, PackageError> {
+        Ok(attempts(layout, id, direction)? > 0 && result(layout, id, direction)?.is_none())
     };
-    Ok(open(Way::There)? || open(Way::Back)?)
+    Ok(is_unfinished(Direction::Apply)? || is_unfinished(Direction::Rollback)?)
 }
 
 /// Returns whether any package plan has a transaction that has started and not ended.
 pub fn any_under_way(layout: &Layout) -> Result<bool, PackageError> {
-    for id in all(layout)? {
+    for id in list_package_plans(layout)? {
         if is_under_way(layout, &id)? {
             return Ok(true);
         }
@@ -288,16 +303,16 @@ pub fn any_under_way(layout: &Layout) -> Result<bool, PackageError> {
 }
 
 /// Lists the package plans that have a directory on disk.
-pub fn all(layout: &Layout) -> Result<Vec<PlanId>, PackageError> {
-    named(&layout.plans())
+pub fn list_package_plans(layout: &Layout) -> Result<Vec<PlanId>, PackageError> {
+    list_plan_dirs(&layout.plans_dir())
 }
 
 /// Lists the image plans that have a directory on disk.
-pub fn systems(layout: &Layout) -> Result<Vec<PlanId>, PackageError> {
-    named(&layout.systems())
+pub fn list_image_plans(layout: &Layout) -> Result<Vec<PlanId>, PackageError> {
+    list_plan_dirs(&layout.image_plans_dir())
 }
 
-fn named(path: &Path) -> Result<Vec<PlanId>, PackageError> {
+fn list_plan_dirs(path: &Path) -> Result<Vec<PlanId>, PackageError> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(PackageError::io("read", path))?,
@@ -311,8 +326,8 @@ fn named(path: &Path) -> Result<Vec<PlanId>, PackageError> {
 }
 
 /// Returns the image plan that is on trial, or that the next boot will try, if any.
-pub fn system_under_way(layout: &Layout) -> Result<Option<PlanId>, PackageError> {
-    for id in systems(layout)? {
+pub fn image_plan_under_way(layout: &Layout) -> Result<Option<PlanId>, PackageError> {
+    for id in list_image_plans(layout)? {
         if is_under_way(layout, &id)? {
             return Ok(Some(id));
         }
@@ -321,19 +336,30 @@ pub fn system_under_way(layout: &Layout) -> Result<Option<PlanId>, PackageError>
 }
 
 /// Returns whether the plan's rollback was started and not refused.
-pub fn is_gone_back_from(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
-    let refused = matches!(result(layout, id, Way::Back)?, Some(Outcome::Refused { .. }));
-    Ok(attempts(layout, id, Way::Back)? > 0 && !refused)
+pub fn has_rollback_started(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
+    let refused = matches!(
+        result(layout, id, Direction::Rollback)?,
+        Some(TransactionOutcome::Refused { .. })
+    );
+    Ok(attempts(layout, id, Direction::Rollback)? > 0 && !refused)
 }
 
 /// Stores how to roll back a plan.
-pub fn set_way_back(layout: &Layout, id: &PlanId, back: &WayBack) -> Result<(), PackageError> {
-    write(&file(layout, id, "back.json"), back)
+pub fn set_rollback_plan(
+    layout: &Layout,
+    id: &PlanId,
+    rollback: &RollbackPlan,
+) -> Result<(), PackageError> {
+    write_plan_file(&plan_file(layout, id, "back.json"), rollback)
 }
 
 /// Makes the saved packages of all plans readable by root only. Version 0.1 let every user read them.
 pub fn protect_saved_packages(layout: &Layout) -> Result<(), PackageError> {
-    for directory in all(layout)?.iter().map(|id| layout.back(id)).filter(|path| path.is_dir()) {
+    for directory in list_package_plans(layout)?
+        .iter()
+        .map(|id| layout.rollback_dir(id))
+        .filter(|path| path.is_dir())
+    {
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o700))
             .map_err(PackageError::io("protect", &directory))?;
     }
@@ -341,38 +367,45 @@ pub fn protect_saved_packages(layout: &Layout) -> Result<(), PackageError> {
 }
 
 /// Returns how to roll back a plan. This is available once the plan has been staged.
-pub fn way_back(layout: &Layout, id: &PlanId) -> Result<Option<WayBack>, PackageError> {
-    read(&file(layout, id, "back.json"))
+pub fn load_rollback_plan(
+    layout: &Layout,
+    id: &PlanId,
+) -> Result<Option<RollbackPlan>, PackageError> {
+    read_plan_file(&plan_file(layout, id, "back.json"))
 }
 
 /// Records that a snapshot is arranged for a plan, or that it has been taken.
 pub(crate) fn set_snapshot(
     layout: &Layout,
     id: &PlanId,
-    arranged: &Arranged,
+    arranged: &ArrangedSnapshot,
 ) -> Result<(), PackageError> {
-    write(&file(layout, id, "snapshot.json"), arranged)
+    write_plan_file(&plan_file(layout, id, "snapshot.json"), arranged)
 }
 
 /// Returns the snapshot that is arranged for a plan, if any.
-pub fn snapshot(layout: &Layout, id: &PlanId) -> Result<Option<Arranged>, PackageError> {
-    read(&file(layout, id, "snapshot.json"))
+pub fn arranged_snapshot(
+    layout: &Layout,
+    id: &PlanId,
+) -> Result<Option<ArrangedSnapshot>, PackageError> {
+    read_plan_file(&plan_file(layout, id, "snapshot.json"))
 }
 
 /// Deletes the record of a plan's snapshot, so that the plan is installed without one.
-pub(crate) fn forget_snapshot(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    Ok(state_file::remove(&file(layout, id, "snapshot.json"))?)
+pub(crate) fn clear_snapshot(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    Ok(state_file::remove(&plan_file(layout, id, "snapshot.json"))?)
 }
 
 /// Records which packages the administrator had on hold before the rollback started.
 pub(crate) fn set_holds(layout: &Layout, id: &PlanId, held: &[String]) -> Result<(), PackageError> {
-    write(&file(layout, id, "holds.json"), Holds { held: held.to_vec() })
+    write_plan_file(&plan_file(layout, id, "holds.json"), HeldPackagesFile { held: held.to_vec() })
 }
 
 /// Returns the packages that were on hold before the rollback started, or `None` if it has not
 /// started.
-pub fn holds(layout: &Layout, id: &PlanId) -> Result<Option<Vec<String>>, PackageError> {
-    Ok(read::<Holds>(&file(layout, id, "holds.json"))?.map(|holds| holds.held))
+pub fn held_packages(layout: &Layout, id: &PlanId) -> Result<Option<Vec<String>>, PackageError> {
+    Ok(read_plan_file::<HeldPackagesFile>(&plan_file(layout, id, "holds.json"))?
+        .map(|holds| holds.held))
 }
 
 /// Records the files, users and packages that the rollback left unchanged, one sentence each.
@@ -381,51 +414,58 @@ pub(crate) fn set_rollback_notes(
     id: &PlanId,
     notes: &[String],
 ) -> Result<(), PackageError> {
-    write(&file(layout, id, "back-notes.json"), Notes { notes: notes.to_vec() })
+    write_plan_file(
+        &plan_file(layout, id, "back-notes.json"),
+        RollbackNotesFile { notes: notes.to_vec() },
+    )
 }
 
 /// Returns the notes on anything that the rollback left unchanged. If they are unreadable, returns
 /// a note that says so: a finished rollback must neither fail nor appear exact because of that.
 #[must_use]
 pub fn rollback_notes(layout: &Layout, id: &PlanId) -> Vec<String> {
-    match read::<Notes>(&file(layout, id, "back-notes.json")) {
+    match read_plan_file::<RollbackNotesFile>(&plan_file(layout, id, "back-notes.json")) {
         Ok(stored) => stored.map(|stored| stored.notes).unwrap_or_default(),
-        Err(error) => vec![format!("cannot read the list of changes that were not rolled back: {error}")],
+        Err(error) => {
+            vec![format!("cannot read the list of changes that were not rolled back: {error}")]
+        }
     }
 }
 
 /// Records that a plan is confirmed, and that its rollback is kept for `rebootctl rollback`.
 pub fn keep_rollback(layout: &Layout, id: &PlanId, at: Timestamp) -> Result<(), PackageError> {
-    write(&file(layout, id, "confirmed.json"), Confirmed { at })
+    write_plan_file(&plan_file(layout, id, "confirmed.json"), ConfirmationFile { at })
 }
 
 /// Returns when a plan was confirmed, if its rollback is kept.
 pub fn confirmed_at(layout: &Layout, id: &PlanId) -> Result<Option<Timestamp>, PackageError> {
-    Ok(read::<Confirmed>(&file(layout, id, "confirmed.json"))?.map(|confirmed| confirmed.at))
+    Ok(read_plan_file::<ConfirmationFile>(&plan_file(layout, id, "confirmed.json"))?
+        .map(|confirmed| confirmed.at))
 }
 
 /// Returns whether a confirmed plan's rollback is kept and has not been started. An unreadable
 /// `confirmed.json` counts as kept, so that the rollback can be discarded.
-fn is_kept(layout: &Layout, id: &PlanId) -> bool {
-    file(layout, id, "confirmed.json").exists() && !is_gone_back_from(layout, id).unwrap_or(true)
+fn has_kept_rollback(layout: &Layout, id: &PlanId) -> bool {
+    plan_file(layout, id, "confirmed.json").exists()
+        && !has_rollback_started(layout, id).unwrap_or(true)
 }
 
 /// Returns the confirmed plan whose rollback is kept. There is at most one.
-pub fn kept(layout: &Layout) -> Result<Option<PlanId>, PackageError> {
-    Ok(all(layout)?.into_iter().find(|id| is_kept(layout, id)))
+pub fn plan_with_kept_rollback(layout: &Layout) -> Result<Option<PlanId>, PackageError> {
+    Ok(list_package_plans(layout)?.into_iter().find(|id| has_kept_rollback(layout, id)))
 }
 
 /// Deletes the rollback of a plan. The order of deletions ensures that an interruption never makes
 /// a confirmed plan look unconfirmed.
 pub(crate) fn discard_rollback(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    state_file::remove(&file(layout, id, "back.json"))?;
-    durable::remove(&layout.back(id))?;
-    Ok(state_file::remove(&file(layout, id, "confirmed.json"))?)
+    state_file::remove(&plan_file(layout, id, "back.json"))?;
+    durable::remove(&layout.rollback_dir(id))?;
+    Ok(state_file::remove(&plan_file(layout, id, "confirmed.json"))?)
 }
 
 /// Deletes the kept rollback, and logs the `reason`. Returns whether there was one.
-pub fn discard_kept(layout: &Layout, reason: &str) -> Result<bool, PackageError> {
-    let Some(id) = kept(layout)? else { return Ok(false) };
+pub fn discard_kept_rollback(layout: &Layout, reason: &str) -> Result<bool, PackageError> {
+    let Some(id) = plan_with_kept_rollback(layout)? else { return Ok(false) };
     discard_rollback(layout, &id)?;
     tracing::info!("update {} can no longer be rolled back: {reason}", id.short());
     Ok(true)
@@ -434,25 +474,30 @@ pub fn discard_kept(layout: &Layout, reason: &str) -> Result<bool, PackageError>
 /// Returns whether the plan is fully or partly installed and not yet confirmed, so that its
 /// rollback may be needed.
 fn is_on_trial(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
-    let begun =
-        matches!(result(layout, id, Way::There)?, Some(Outcome::Complete | Outcome::Failed { .. }));
-    Ok(begun && !is_kept(layout, id) && way_back(layout, id)?.is_some())
+    let begun = matches!(
+        result(layout, id, Direction::Apply)?,
+        Some(TransactionOutcome::Complete | TransactionOutcome::Failed { .. })
+    );
+    Ok(begun && !has_kept_rollback(layout, id) && load_rollback_plan(layout, id)?.is_some())
 }
 
 /// Returns whether a plan's files must be kept: its transaction is under way, or its rollback may
 /// be needed. Also true if its state files cannot be read.
 #[must_use]
-pub fn is_needed(layout: &Layout, id: &PlanId) -> bool {
+pub fn is_in_use(layout: &Layout, id: &PlanId) -> bool {
     is_under_way(layout, id).unwrap_or(true) || is_on_trial(layout, id).unwrap_or(true)
 }
 
 /// Removes all image plans except `keep`, one that is under way, and failed ones, which an
 /// administrator may still allow again.
-pub fn prune_systems(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
-    for id in systems(layout)? {
-        let failed = matches!(result(layout, &id, Way::There)?, Some(Outcome::Failed { .. }));
+pub fn prune_image_plans(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
+    for id in list_image_plans(layout)? {
+        let failed = matches!(
+            result(layout, &id, Direction::Apply)?,
+            Some(TransactionOutcome::Failed { .. })
+        );
         if id != *keep && !failed && !is_under_way(layout, &id)? {
-            durable::remove(&layout.plan(&id))?;
+            durable::remove(&layout.plan_dir(&id))?;
         }
     }
     Ok(())
@@ -460,22 +505,22 @@ pub fn prune_systems(layout: &Layout, keep: &PlanId) -> Result<(), PackageError>
 
 /// Removes all plans of packages except `keep`, the one whose rollback is kept, and those that are under way or
 /// on trial.
-pub(crate) fn prune(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
-    for id in all(layout)? {
-        if id != *keep && !is_needed(layout, &id) && !is_kept(layout, &id) {
-            remove(layout, &id)?;
+pub(crate) fn prune_package_plans(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
+    for id in list_package_plans(layout)? {
+        if id != *keep && !is_in_use(layout, &id) && !has_kept_rollback(layout, &id) {
+            remove_plan_dir(layout, &id)?;
         }
     }
     Ok(())
 }
 
 /// Removes a plan's directory, except for [`REPLACED`].
-fn remove(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    withdraw(layout, id)?;
+fn remove_plan_dir(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    unmark_staged(layout, id)?;
     // A count of attempts without its result would look like a running transaction.
-    forget_result(layout, id, Way::There)?;
-    forget_result(layout, id, Way::Back)?;
-    let directory = layout.plan(id);
+    clear_result(layout, id, Direction::Apply)?;
+    clear_result(layout, id, Direction::Rollback)?;
+    let directory = layout.plan_dir(id);
     if !directory.join(REPLACED).exists() {
         return durable::remove(&directory);
     }
@@ -489,13 +534,17 @@ fn remove(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
 }
 
 /// Fails if a package of the plan cannot be rolled back and `policy` refuses such plans.
-pub fn judge(layout: &Layout, id: &PlanId, policy: WithoutWayBack) -> Result<(), PackageError> {
-    let missing = match (policy, way_back(layout, id)?) {
-        (WithoutWayBack::Allow, _) | (_, None) => return Ok(()),
-        (WithoutWayBack::Refuse, Some(back)) => back.missing(),
+pub fn enforce_rollback_policy(
+    layout: &Layout,
+    id: &PlanId,
+    policy: NoRollbackPolicy,
+) -> Result<(), PackageError> {
+    let missing = match (policy, load_rollback_plan(layout, id)?) {
+        (NoRollbackPolicy::Allow, _) | (_, None) => return Ok(()),
+        (NoRollbackPolicy::Refuse, Some(rollback)) => rollback.unsaved_packages(),
     };
     if missing.is_empty() {
         return Ok(());
     }
-    Err(PackageError::NoWayBack { packages: missing.join("; ") })
+    Err(PackageError::NoRollback { packages: missing.join("; ") })
 }

@@ -9,46 +9,46 @@ use lockkeeper_core::{cycle::progress::Progress, packages::plan::PlanId};
 use lockkeeper_host::layout::Layout;
 
 use super::{
-    log::tail,
-    plans::{self, Way},
+    log::read_tail,
+    plans::{self, Direction},
 };
 
 /// Number of bytes at the end of a transaction log that are searched for the latest progress line.
-const TAIL: u64 = 16 * 1024;
+const LOG_TAIL_BYTES: u64 = 16 * 1024;
 
 /// Returns the progress of the current work on a plan. Returns `None` if there is no such work, or
 /// it has not reported progress yet.
 #[must_use]
-pub fn of(layout: &Layout, id: &PlanId) -> Option<Progress> {
-    let open = |way| {
-        let begun = plans::attempts(layout, id, way).is_ok_and(|attempts| attempts > 0);
-        begun && matches!(plans::result(layout, id, way), Ok(None))
+pub fn plan_progress(layout: &Layout, id: &PlanId) -> Option<Progress> {
+    let is_under_way = |direction| {
+        let begun = plans::attempts(layout, id, direction).is_ok_and(|attempts| attempts > 0);
+        begun && matches!(plans::result(layout, id, direction), Ok(None))
     };
-    if open(Way::Back) {
-        return installing(&layout.plan(id).join("undo.log"), "rolling back");
+    if is_under_way(Direction::Rollback) {
+        return transaction_progress(&layout.plan_dir(id).join("undo.log"), "rolling back");
     }
-    if open(Way::There) {
-        return installing(&layout.plan(id).join("apply.log"), "installing");
+    if is_under_way(Direction::Apply) {
+        return transaction_progress(&layout.plan_dir(id).join("apply.log"), "installing");
     }
-    staging(layout, id)
+    staging_progress(layout, id)
 }
 
-fn installing(log: &Path, doing: &str) -> Option<Progress> {
-    let (percent, step) = newest(&tail(log, 0, TAIL).ok()?)?;
+fn transaction_progress(log: &Path, doing: &str) -> Option<Progress> {
+    let (percent, step) = latest_progress(&read_tail(log, 0, LOG_TAIL_BYTES).ok()?)?;
     Some(Progress { doing: doing.to_owned(), percent, step })
 }
 
-fn newest(log: &str) -> Option<(u8, String)> {
-    log.lines().rev().find_map(|line| apts(line).or_else(|| dnfs(line)))
+fn latest_progress(log: &str) -> Option<(u8, String)> {
+    log.lines().rev().find_map(|line| parse_apt_progress(line).or_else(|| parse_dnf_progress(line)))
 }
 
-/// Parses apt's status line `pmstatus:PACKAGE:PERCENT:STEP`. The package name may itself contain a
+/// Parses apt's status line `pmstatus:PACKAGE_SUFFIX:PERCENT:READ_BACK_INTERVAL`. The package name may itself contain a
 /// colon, before its architecture.
-fn apts(line: &str) -> Option<(u8, String)> {
+fn parse_apt_progress(line: &str) -> Option<(u8, String)> {
     let mut rest = line.strip_prefix("pmstatus:")?;
     loop {
         let (field, more) = rest.split_once(':')?;
-        if let Some(percent) = percent(field) {
+        if let Some(percent) = parse_percent(field) {
             return Some((percent, more.to_owned()));
         }
         rest = more;
@@ -56,7 +56,7 @@ fn apts(line: &str) -> Option<(u8, String)> {
 }
 
 /// Parses dnf's progress line `  Upgrading        : PACKAGE        DONE/TOTAL`.
-fn dnfs(line: &str) -> Option<(u8, String)> {
+fn parse_dnf_progress(line: &str) -> Option<(u8, String)> {
     let (step, rest) = line.strip_prefix("  ")?.split_once(" : ")?;
     let mut words = rest.split_whitespace().rev();
     let (done, all) = words.next()?.split_once('/')?;
@@ -67,30 +67,30 @@ fn dnfs(line: &str) -> Option<(u8, String)> {
 }
 
 /// Parses a percentage and drops its fraction: `45.4545` → 45.
-fn percent(field: &str) -> Option<u8> {
+fn parse_percent(field: &str) -> Option<u8> {
     let (whole, _) = field.split_once('.')?;
     whole.parse::<u8>().ok().filter(|percent| *percent <= 100)
 }
 
 /// Returns the progress of a plan's download, measured by the bytes on disk.
-fn staging(layout: &Layout, id: &PlanId) -> Option<Progress> {
-    let dir = layout.plan(id);
+fn staging_progress(layout: &Layout, id: &PlanId) -> Option<Progress> {
+    let dir = layout.plan_dir(id);
     let incoming = dir.join("download");
     if !incoming.exists() {
         return None;
     }
     let plan = plans::load(layout, id).ok()?;
     let total = plan.download_bytes().max(1);
-    let folders = ["partial"].map(|name| incoming.join(name)).into_iter();
-    let folders = folders.chain(["download", "debs", "rpms"].map(|name| dir.join(name)));
-    let there: u64 = folders.map(|folder| bytes(&folder)).sum();
-    let percent = u8::try_from(there.min(total) * 100 / total).unwrap_or(100);
+    let subdirs = ["partial"].map(|name| incoming.join(name)).into_iter();
+    let subdirs = subdirs.chain(["download", "debs", "rpms"].map(|name| dir.join(name)));
+    let downloaded: u64 = subdirs.map(|subdir| total_file_bytes(&subdir)).sum();
+    let percent = u8::try_from(downloaded.min(total) * 100 / total).unwrap_or(100);
     let step = format!("downloading {} package(s)", plan.packages.len());
     Some(Progress { doing: "staging".to_owned(), percent, step })
 }
 
-fn bytes(folder: &Path) -> u64 {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn total_file_bytes(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| entry.metadata().ok())
         .filter(fs::Metadata::is_file)
@@ -103,21 +103,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_word_counts_and_names_may_have_an_architecture() {
+    fn the_last_progress_line_of_apt_or_dnf_is_parsed() {
         let log = "Preparing to unpack .../a_1.1_all.deb ...\n\
                    pmstatus:a:14.2857:Preparing a (all)\n\
                    pmstatus:libc6:amd64:45.4545:Unpacking libc6: all of it\n\
                    Setting up a (1.1) ...\n";
-        assert_eq!(newest(log), Some((45, "Unpacking libc6: all of it".to_owned())));
-        assert_eq!(newest("pmstatus:dpkg-exec:0.0000:Running dpkg\n").unwrap().0, 0);
+        assert_eq!(latest_progress(log), Some((45, "Unpacking libc6: all of it".to_owned())));
+        assert_eq!(latest_progress("pmstatus:dpkg-exec:0.0000:Running dpkg\n").unwrap().0, 0);
         let log = "  Preparing        :                                   1/1 \n  \
                    Upgrading        : alpha-2-1.noarch                  3/8 \n";
-        assert_eq!(newest(log), Some((37, "Upgrading alpha-2-1.noarch".to_owned())));
-        assert_eq!(newest(&log[..60]).unwrap(), (100, "Preparing".to_owned()));
+        assert_eq!(latest_progress(log), Some((37, "Upgrading alpha-2-1.noarch".to_owned())));
+        assert_eq!(latest_progress(&log[..60]).unwrap(), (100, "Preparing".to_owned()));
         for nothing in
             ["", "Setting up a\n", "pmstatus:a\n", "pmstatus:a:x:y\n", "pmstatus:a:200.0:y\n"]
         {
-            assert_eq!(newest(nothing), None, "{nothing}");
+            assert_eq!(latest_progress(nothing), None, "{nothing}");
         }
     }
 }

@@ -3,15 +3,15 @@
 
 use lockkeeper_core::{error::chain, packages::plan::PlanId};
 
-use crate::{PackageError, apt::simulation::Difference, locks::LockHolder};
+use crate::{PackageError, apt::simulation::SimulationDifference, locks::LockHolder};
 
-const CHANGED: &str = "the system has changed since staging";
-const NEEDED: &str = "packages from the update are needed";
+const CHANGED_SINCE_STAGING: &str = "the system has changed since staging";
+const UPDATE_IS_NEEDED: &str = "packages from the update are needed";
 
 /// Why an installation or a rollback is refused before any package changes. `Display` includes the
 /// underlying error.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum TransactionRefusal {
     #[error("plan {} is not staged", .0.short())]
     NotStaged(PlanId),
     #[error(transparent)]
@@ -24,21 +24,21 @@ pub enum Refusal {
     #[error(
         "etckeeper blocks installations while /etc has uncommitted changes: run `etckeeper commit`"
     )]
-    Uncommitted,
-    #[error("{CHANGED}: {name} is at {now}, and was {}", before.as_deref().unwrap_or("not installed"))]
+    EtckeeperUncommitted,
+    #[error("{CHANGED_SINCE_STAGING}: {name} is at {now}, and was {}", before.as_deref().unwrap_or("not installed"))]
     VersionChanged { name: String, now: String, before: Option<String> },
-    #[error("{CHANGED}: {name} was removed; apt would proceed {difference}")]
-    Removed { name: String, difference: Difference },
-    #[error("{CHANGED}: {name} is on hold; apt would proceed {difference}")]
-    OnHold { name: String, difference: Difference },
-    #[error("{CHANGED}: apt would proceed {0}")]
-    Differs(Difference),
+    #[error("{CHANGED_SINCE_STAGING}: {name} was removed; apt would proceed {difference}")]
+    Removed { name: String, difference: SimulationDifference },
+    #[error("{CHANGED_SINCE_STAGING}: {name} is on hold; apt would proceed {difference}")]
+    OnHold { name: String, difference: SimulationDifference },
+    #[error("{CHANGED_SINCE_STAGING}: apt would proceed {0}")]
+    Differs(SimulationDifference),
     #[error("only apt can roll back an update after it has succeeded")]
     RollbackUnsupported,
     #[error("the previous versions were not saved")]
     NotSaved,
     #[error("the saved packages are not the versions that the plan replaced")]
-    SavedOthers,
+    SavedWrongVersions,
     #[error("the saved packages are gone")]
     SavedGone,
     #[error("the saved packages are unusable: {}", chain(.0))]
@@ -51,14 +51,14 @@ pub enum Refusal {
     ChangedSinceUpdate(Vec<String>),
     #[error("dpkg has unfinished work: repair what `dpkg --audit` lists")]
     DpkgUnfinished,
-    #[error("{NEEDED}{}: apt would roll back {difference}", needed_by(by))]
-    Needed { by: Vec<String>, difference: Difference },
-    #[error("{NEEDED}: {}", .0.join("; "))]
+    #[error("{UPDATE_IS_NEEDED}{}: apt would roll back {difference}", format_needed_by(by))]
+    UpdateNeeded { by: Vec<String>, difference: SimulationDifference },
+    #[error("{UPDATE_IS_NEEDED}: {}", .0.join("; "))]
     UnmetDependencies(Vec<String>),
     #[error("apt refuses the rollback: {output}")]
     AptRefuses { output: String },
 }
 
-fn needed_by(packages: &[String]) -> String {
+fn format_needed_by(packages: &[String]) -> String {
     if packages.is_empty() { String::new() } else { format!(" by {}", packages.join(", ")) }
 }

@@ -1,13 +1,13 @@
 //! The steps of staging that apt and dnf share: reuse or rebuild a plan's stage, enforce the
 //! rollback policy, and prune older plans.
 
-use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::{Plan, PlanId};
 use lockkeeper_host::layout::Layout;
 
 use super::{
     PackageError, PackageManager,
-    plans::{self, Way},
+    plans::{self, Direction},
 };
 
 /// Stages a plan that an update check has stored. An intact stage is reused and a damaged one is
@@ -17,41 +17,41 @@ pub async fn stage(
     manager: &dyn PackageManager,
     layout: &Layout,
     id: &PlanId,
-    policy: WithoutWayBack,
+    policy: NoRollbackPolicy,
 ) -> Result<(), PackageError> {
     let plan = plans::load(layout, id)?;
-    let good = plans::is_staged(layout, id) && manager.is_good(&plan).await;
+    let is_intact = plans::is_staged(layout, id) && manager.is_stage_intact(&plan).await;
     if plans::is_under_way(layout, id)? {
-        return if good { Ok(()) } else { Err(PackageError::Busy(id.clone())) };
+        return if is_intact { Ok(()) } else { Err(PackageError::Busy(id.clone())) };
     }
     // Staging a plan again is a request to retry it, so drop its earlier results.
-    plans::forget_result(layout, id, Way::There)?;
-    plans::forget_result(layout, id, Way::Back)?;
-    if good {
-        manager.prove(&plan).await?;
-        if let Err(error) = plans::judge(layout, id, policy) {
-            manager.clear(id)?;
+    plans::clear_result(layout, id, Direction::Apply)?;
+    plans::clear_result(layout, id, Direction::Rollback)?;
+    if is_intact {
+        manager.test_stage(&plan).await?;
+        if let Err(error) = plans::enforce_rollback_policy(layout, id, policy) {
+            manager.clear_stage_and_rollback(id)?;
             return Err(error);
         }
-        return plans::prune(layout, id);
+        return plans::prune_package_plans(layout, id);
     }
-    manager.clear(id)?;
-    if let Err(error) = make(manager, layout, &plan, policy).await {
-        manager.clear(id)?;
+    manager.clear_stage_and_rollback(id)?;
+    if let Err(error) = build_stage(manager, layout, &plan, policy).await {
+        manager.clear_stage_and_rollback(id)?;
         return Err(error);
     }
     // Prune older stages only once the new one is complete: a cycle may be about to apply one of
     // them.
-    plans::prune(layout, id)
+    plans::prune_package_plans(layout, id)
 }
 
-async fn make(
+async fn build_stage(
     manager: &dyn PackageManager,
     layout: &Layout,
     plan: &Plan,
-    policy: WithoutWayBack,
+    policy: NoRollbackPolicy,
 ) -> Result<(), PackageError> {
-    manager.fill(plan).await?;
-    plans::judge(layout, &plan.id, policy)?;
-    plans::publish(layout, &plan.id)
+    manager.fill_stage(plan).await?;
+    plans::enforce_rollback_policy(layout, &plan.id, policy)?;
+    plans::mark_staged(layout, &plan.id)
 }

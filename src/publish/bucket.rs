@@ -22,26 +22,26 @@ use url::Url;
 /// The prefix that marks a publishing destination as an S3 bucket.
 pub const SCHEME: &str = "s3://";
 /// The timeout of an S3 request, and the lifetime of its signature.
-const LIMIT: Duration = Duration::from_secs(300);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The slowest expected upload rate in bytes per second. An upload's timeout grows with the file
 /// size at this rate.
-const SLOWEST: u64 = 100_000;
+const MIN_UPLOAD_RATE: u64 = 100_000;
 /// The largest object that S3 servers accept in a single upload.
-const LARGEST: u64 = 5 << 30;
-const PIECE: usize = 256 * 1024;
+const MAX_UPLOAD_SIZE: u64 = 5 << 30;
+const READ_BUFFER_SIZE: usize = 256 * 1024;
 /// The maximum size of an S3 error response that is read for its message.
-const MOST: usize = 4096;
+const MAX_ERROR_BODY_SIZE: usize = 4096;
 /// The maximum size of an object that is downloaded from the bucket.
-const LONGEST: usize = 1 << 20;
+const MAX_DOWNLOAD_SIZE: usize = 1 << 20;
 /// The metadata header that stores an object's SHA-256 digest. The server's `ETag` is not
 /// necessarily a digest.
-const DIGEST: &str = "x-amz-meta-sha256";
+const DIGEST_HEADER: &str = "x-amz-meta-sha256";
 
 /// Why an S3 bucket cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BucketError {
     #[error("{0}: a bucket name consists of letters, digits, dots and dashes")]
-    Name(String),
+    InvalidName(String),
     /// An environment variable with a required AWS credential is not set.
     #[error("{target}: the environment variable {name} is not set")]
     MissingVariable {
@@ -93,7 +93,7 @@ pub enum Caching {
 
 /// A client for the objects under one key prefix in an S3 bucket.
 pub struct Bucket {
-    place: Place,
+    s3_bucket: Place,
     credentials: Credentials,
     prefix: String,
     client: Client,
@@ -104,16 +104,16 @@ impl Bucket {
     /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_REGION`, and
     /// `AWS_ENDPOINT_URL` for a server other than Amazon's.
     #[allow(clippy::disallowed_methods)] // S3 tools conventionally take their settings from the environment
-    pub fn of_environment(target: &str) -> Result<Self, BucketError> {
+    pub fn from_env(target: &str) -> Result<Self, BucketError> {
         Self::new(target, |name| env::var(name).ok().filter(|value| !value.is_empty()))
     }
 
     fn new(target: &str, setting: impl Fn(&str) -> Option<String>) -> Result<Self, BucketError> {
         let path = target.strip_prefix(SCHEME).unwrap_or(target);
-        let (name, folder) = path.split_once('/').unwrap_or((path, ""));
+        let (name, dir) = path.split_once('/').unwrap_or((path, ""));
         let plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         if name.is_empty() || !name.chars().all(plain) {
-            return Err(BucketError::Name(target.to_owned()));
+            return Err(BucketError::InvalidName(target.to_owned()));
         }
         let needed = |name: &'static str| {
             setting(name)
@@ -126,27 +126,29 @@ impl Bucket {
         };
         let region = setting("AWS_REGION").or_else(|| setting("AWS_DEFAULT_REGION"));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
-        let other = setting("AWS_ENDPOINT_URL_S3").or_else(|| setting("AWS_ENDPOINT_URL"));
+        let custom_endpoint =
+            setting("AWS_ENDPOINT_URL_S3").or_else(|| setting("AWS_ENDPOINT_URL"));
         // A wildcard certificate covers only one label, so a bucket name with dots needs path-style
         // URLs.
-        let alone = other.is_some() || name.contains('.');
-        let style = if alone { UrlStyle::Path } else { UrlStyle::VirtualHost };
-        let server = other.unwrap_or_else(|| format!("https://s3.{region}.{}", domain(&region)));
+        let use_path_style = custom_endpoint.is_some() || name.contains('.');
+        let style = if use_path_style { UrlStyle::Path } else { UrlStyle::VirtualHost };
+        let server = custom_endpoint
+            .unwrap_or_else(|| format!("https://s3.{region}.{}", aws_domain(&region)));
         let url =
             Url::parse(&server).map_err(|error| BucketError::EndpointUrl(server.clone(), error))?;
-        let place = Place::new(url, style, name.to_owned(), region);
-        let place = place.map_err(|error| BucketError::Endpoint(server, error))?;
+        let s3_bucket = Place::new(url, style, name.to_owned(), region);
+        let s3_bucket = s3_bucket.map_err(|error| BucketError::Endpoint(server, error))?;
         // Do not follow redirects: a redirected request would need a new signature.
-        let client = http::builder(None)?.redirect(reqwest::redirect::Policy::none());
-        let client = client.timeout(LIMIT).build().map_err(HttpError::Request)?;
-        let folder = folder.trim_matches('/');
-        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
-        Ok(Self { place, credentials, prefix, client })
+        let client = http::client_builder(None)?.redirect(reqwest::redirect::Policy::none());
+        let client = client.timeout(REQUEST_TIMEOUT).build().map_err(HttpError::Request)?;
+        let dir = dir.trim_matches('/');
+        let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+        Ok(Self { s3_bucket, credentials, prefix, client })
     }
 
     /// Uploads a file unless the bucket already has an identical object. Returns whether it was
     /// uploaded. `digest` is the file's SHA-256, if already known.
-    pub async fn put(
+    pub async fn upload(
         &self,
         name: &str,
         file: &Path,
@@ -157,71 +159,84 @@ impl Bucket {
         let failed = |error: io::Error| BucketError::File(file.to_owned(), error);
         let mut content = File::open(file).map_err(failed)?;
         let size = content.metadata().map_err(failed)?.len();
-        if size > LARGEST {
+        if size > MAX_UPLOAD_SIZE {
             return Err(BucketError::TooLarge { name: name.to_owned(), size });
         }
         let digest = match digest {
             Some(digest) => digest.to_owned(),
             None => digest::sha256(&mut content, |_| Ok(())).map_err(failed)?,
         };
-        if self.has(&object, &digest, size).await? {
+        if self.has_identical_object(&object, &digest, size).await? {
             return Ok(false);
         }
-        let mut action = self.place.put_object(Some(&self.credentials), &object);
-        let keeping = match caching {
+        let mut action = self.s3_bucket.put_object(Some(&self.credentials), &object);
+        let cache_control = match caching {
             Caching::Immutable => "max-age=31536000, immutable",
             Caching::Revalidate => "no-cache",
         };
         let is_document = name.rsplit('.').next() == Some("json");
-        let kind = if is_document { "application/json" } else { "application/octet-stream" };
-        let headers = [("cache-control", keeping), ("content-type", kind), (DIGEST, &digest)];
+        let content_type =
+            if is_document { "application/json" } else { "application/octet-stream" };
+        let headers = [
+            ("cache-control", cache_control),
+            ("content-type", content_type),
+            (DIGEST_HEADER, &digest),
+        ];
         for (name, value) in headers {
             action.headers_mut().insert(name, value);
         }
-        let limit = LIMIT + Duration::from_secs(size / SLOWEST);
+        let limit = REQUEST_TIMEOUT + Duration::from_secs(size / MIN_UPLOAD_RATE);
         content.rewind().map_err(failed)?;
         let mut request = self.client.put(action.sign(limit)).timeout(limit);
-        request = request.header(CONTENT_LENGTH, size).body(body(content, size));
+        request = request.header(CONTENT_LENGTH, size).body(streaming_body(content, size));
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        let answer = request.send().await.map_err(HttpError::Request)?;
-        if answer.status().is_success() {
+        let response = request.send().await.map_err(HttpError::Request)?;
+        if response.status().is_success() {
             return Ok(true);
         }
-        Err(refused(&object, answer).await)
+        Err(error_from_response(&object, response).await)
     }
 
     /// Downloads an object. Returns `None` if it does not exist or cannot be read.
-    pub async fn read(&self, name: &str) -> Option<Vec<u8>> {
+    pub async fn download(&self, name: &str) -> Option<Vec<u8>> {
         let object = format!("{}{name}", self.prefix);
-        let action = self.place.get_object(Some(&self.credentials), &object);
-        let answer = self.client.get(action.sign(LIMIT)).send().await.ok()?;
-        let answer = answer.status().is_success().then_some(answer)?;
-        http::body(answer, LONGEST).await.ok()
+        let action = self.s3_bucket.get_object(Some(&self.credentials), &object);
+        let response = self.client.get(action.sign(REQUEST_TIMEOUT)).send().await.ok()?;
+        let response = response.status().is_success().then_some(response)?;
+        http::read_body(response, MAX_DOWNLOAD_SIZE).await.ok()
     }
 
     /// Returns whether the object exists with the given digest and size.
-    async fn has(&self, object: &str, digest: &str, size: u64) -> Result<bool, BucketError> {
-        let action = self.place.head_object(Some(&self.credentials), object);
-        let answer = self.client.head(action.sign(LIMIT)).send().await;
-        let answer = answer.map_err(HttpError::Request)?;
-        match answer.status() {
+    async fn has_identical_object(
+        &self,
+        object: &str,
+        digest: &str,
+        size: u64,
+    ) -> Result<bool, BucketError> {
+        let action = self.s3_bucket.head_object(Some(&self.credentials), object);
+        let response = self.client.head(action.sign(REQUEST_TIMEOUT)).send().await;
+        let response = response.map_err(HttpError::Request)?;
+        match response.status() {
             StatusCode::NOT_FOUND => Ok(false),
             status if status.is_success() => {
-                let named = |name| answer.headers().get(name).and_then(|value| value.to_str().ok());
-                let length = named(CONTENT_LENGTH.as_str()).and_then(|text| text.parse().ok());
-                Ok(named(DIGEST) == Some(digest) && length.is_none_or(|length: u64| length == size))
+                let header_value =
+                    |name| response.headers().get(name).and_then(|value| value.to_str().ok());
+                let length =
+                    header_value(CONTENT_LENGTH.as_str()).and_then(|text| text.parse().ok());
+                Ok(header_value(DIGEST_HEADER) == Some(digest)
+                    && length.is_none_or(|length: u64| length == size))
             }
             // Without permission to list the bucket, S3 returns 403 for a missing object.
             StatusCode::FORBIDDEN => Ok(false),
-            _ => Err(refused(object, answer).await),
+            _ => Err(error_from_response(object, response).await),
         }
     }
 }
 
 /// Returns the DNS domain of Amazon's servers in an AWS region.
-fn domain(region: &str) -> &'static str {
+fn aws_domain(region: &str) -> &'static str {
     match region.split_once('-') {
         Some(("cn", _)) => "amazonaws.com.cn",
         Some(("eusc", _)) => "amazonaws.eu",
@@ -230,27 +245,27 @@ fn domain(region: &str) -> &'static str {
 }
 
 /// Returns a request body that streams the contents of a file.
-fn body(file: File, size: u64) -> Body {
+fn streaming_body(file: File, size: u64) -> Body {
     let file = tokio::fs::File::from_std(file).take(size);
-    let pieces = stream::try_unfold(file, |mut file| async {
-        let mut piece = vec![0; PIECE];
-        let count = file.read(&mut piece).await?;
-        piece.truncate(count);
-        Ok::<_, io::Error>((count > 0).then(|| (Frame::data(Bytes::from(piece)), file)))
+    let frames = stream::try_unfold(file, |mut file| async {
+        let mut buffer = vec![0; READ_BUFFER_SIZE];
+        let count = file.read(&mut buffer).await?;
+        buffer.truncate(count);
+        Ok::<_, io::Error>((count > 0).then(|| (Frame::data(Bytes::from(buffer)), file)))
     });
-    Body::wrap(StreamBody::new(SyncStream::new(pieces)))
+    Body::wrap(StreamBody::new(SyncStream::new(frames)))
 }
 
 /// Builds an error from an S3 error response, using the message in its XML body.
-async fn refused(object: &str, answer: Response) -> BucketError {
-    let status = answer.status();
-    let body = http::body(answer, MOST).await.unwrap_or_default();
+async fn error_from_response(object: &str, response: Response) -> BucketError {
+    let status = response.status();
+    let body = http::read_body(response, MAX_ERROR_BODY_SIZE).await.unwrap_or_default();
     let text = String::from_utf8_lossy(&body);
-    let part = |name: &str| {
+    let element_text = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         Some(rest.split_once('<')?.0.to_owned())
     };
-    let message = part("Message").or_else(|| part("Code"));
+    let message = element_text("Message").or_else(|| element_text("Code"));
     BucketError::Refused { object: object.to_owned(), status, message }
 }
 
@@ -258,28 +273,32 @@ async fn refused(object: &str, answer: Response) -> BucketError {
 mod tests {
     use super::*;
 
-    fn made(target: &str, settings: &[(&str, &str)]) -> Result<String, String> {
+    fn object_url(target: &str, settings: &[(&str, &str)]) -> Result<String, String> {
         let setting = |name: &str| {
             settings.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
         let bucket = Bucket::new(target, setting).map_err(|error| error.to_string())?;
-        Ok(bucket.place.object_url(&format!("{}x.json", bucket.prefix)).to_string())
+        Ok(bucket.s3_bucket.object_url(&format!("{}x.json", bucket.prefix)).to_string())
     }
 
     #[test]
-    fn a_target_and_the_environment_say_where_a_file_goes() {
+    fn object_url_follows_from_target_and_environment() {
         let keys = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
         let with = |more: &[(&'static str, &'static str)]| [&keys[..], more].concat();
-        let url = made("s3://fleet/prod/", &with(&[("AWS_REGION", "eu-west-1")])).unwrap();
+        let url = object_url("s3://fleet/prod/", &with(&[("AWS_REGION", "eu-west-1")])).unwrap();
         assert_eq!(url, "https://fleet.s3.eu-west-1.amazonaws.com/prod/x.json");
-        let url = made("s3://fleet.example.com", &with(&[("AWS_REGION", "eu-west-1")])).unwrap();
+        let url =
+            object_url("s3://fleet.example.com", &with(&[("AWS_REGION", "eu-west-1")])).unwrap();
         assert_eq!(url, "https://s3.eu-west-1.amazonaws.com/fleet.example.com/x.json");
-        let url = made("s3://fleet", &with(&[("AWS_REGION", "cn-north-1")])).unwrap();
+        let url = object_url("s3://fleet", &with(&[("AWS_REGION", "cn-north-1")])).unwrap();
         assert_eq!(url, "https://fleet.s3.cn-north-1.amazonaws.com.cn/x.json");
         let own = with(&[("AWS_ENDPOINT_URL", "https://s3.example.com")]);
-        assert_eq!(made("s3://fleet", &own).unwrap(), "https://s3.example.com/fleet/x.json");
-        let said = made("s3://fleet", &keys[..1]).unwrap_err();
-        assert_eq!(said, "s3://fleet: the environment variable AWS_SECRET_ACCESS_KEY is not set");
-        assert!(made("s3://", &keys).unwrap_err().contains("a bucket name consists of"));
+        assert_eq!(object_url("s3://fleet", &own).unwrap(), "https://s3.example.com/fleet/x.json");
+        let message = object_url("s3://fleet", &keys[..1]).unwrap_err();
+        assert_eq!(
+            message,
+            "s3://fleet: the environment variable AWS_SECRET_ACCESS_KEY is not set"
+        );
+        assert!(object_url("s3://", &keys).unwrap_err().contains("a bucket name consists of"));
     }
 }

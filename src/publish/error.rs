@@ -13,48 +13,46 @@ use crate::keys::KeyError;
 pub enum PublishError {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
-    File {
-        path: PathBuf,
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     /// A signing key cannot be created or read.
     #[error(transparent)]
     Key(#[from] KeyError),
-    #[error("{what} could not be signed: {said}")]
+    #[error("{subject} could not be signed: {detail}")]
     Sign {
         /// The metadata that could not be signed, such as `root` or `targets`.
-        what: &'static str,
-        said: String,
+        subject: &'static str,
+        detail: String,
     },
     /// An existing metadata file in the channel directory cannot be parsed.
-    #[error("{path} is damaged: {said}")]
-    Damaged {
-        path: PathBuf,
-        said: String,
-    },
+    #[error("{path} is damaged: {detail}")]
+    Damaged { path: PathBuf, detail: String },
     /// A listing or release is invalid.
-    #[error("{what}: {source}")]
+    #[error("{subject}: {source}")]
     Document {
         /// Names the invalid document: `channel stable`, `release 2026.9.0`.
-        what: String,
+        subject: String,
         source: DocumentError,
     },
     /// The directory to initialize already contains a channel.
     #[error("{0} already contains a channel")]
-    Exists(PathBuf),
+    AlreadyInitialized(PathBuf),
     /// The channel directory has no root metadata.
     #[error("{0} contains no channel: run `rebootctl channel init` to create one")]
     NotInitialized(PathBuf),
     /// The signature threshold is zero, or greater than the number of root keys.
-    #[error("a threshold of {threshold} is invalid with {roots} root keys: it must be between 1 and the number of keys")]
-    Threshold {
+    #[error(
+        "a threshold of {threshold} is invalid with {roots} root keys: it must be between 1 and the number of keys"
+    )]
+    InvalidThreshold {
         /// How many root keys must sign.
         threshold: u64,
         /// How many root keys exist.
         roots: usize,
     },
     /// The new root metadata has too few signatures.
-    #[error("{need} root keys must sign, but only {have} could be found: pass the others with --key FILE")]
+    #[error(
+        "{need} root keys must sign, but only {have} could be found: pass the others with --key FILE"
+    )]
     TooFewRootKeys {
         /// How many root keys have signed.
         have: usize,
@@ -67,7 +65,9 @@ pub enum PublishError {
         /// The names of the channels that exist.
         known: Vec<String>,
     },
-    #[error("release {0} already exists with different contents: releases cannot be changed, so use a new version")]
+    #[error(
+        "release {0} already exists with different contents: releases cannot be changed, so use a new version"
+    )]
     ReleaseExists(Version),
     /// The system image at the given path has an invalid version or size.
     #[error("{0}: {1}")]
@@ -76,7 +76,7 @@ pub enum PublishError {
     ImageChanged(PathBuf),
     /// A target file's name contains special characters.
     #[error("{0:?} is not a valid file name")]
-    FileName(String),
+    InvalidFileName(String),
     /// The timestamp or snapshot metadata does not list the given file.
     #[error("the metadata does not list {0}")]
     NotInMetadata(String),
@@ -92,4 +92,4 @@ pub enum PublishError {
     },
 }
 
-pub(super) type Result<T> = std::result::Result<T, PublishError>;
+pub(super) type PublishResult<T> = std::result::Result<T, PublishError>;

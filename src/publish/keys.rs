@@ -13,7 +13,7 @@ use aws_lc_rs::signature::Ed25519KeyPair;
 use tough::{async_trait, key_source::KeySource, schema::key::Key, sign::Sign};
 
 /// The PEM label of a PKCS#8 private key.
-const TAG: &str = "PRIVATE KEY";
+const PEM_LABEL: &str = "PRIVATE KEY";
 
 /// The path of a private signing key. The file is read only when the key is used.
 #[derive(Clone, Debug)]
@@ -24,22 +24,22 @@ pub(crate) struct KeyFile(PathBuf);
 #[error("{path}: {problem}")]
 pub struct KeyError {
     path: PathBuf,
-    problem: Problem,
+    problem: KeyErrorKind,
 }
 
 /// Why a signing key file cannot be created or used.
 #[derive(Debug, thiserror::Error)]
-enum Problem {
+enum KeyErrorKind {
     #[error("cannot generate a key")]
     Generate,
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("the key is accessible to other users (mode {mode:04o}): run chmod 600 on it")]
-    Readable { mode: u32 },
+    InsecureMode { mode: u32 },
     #[error(transparent)]
     Pem(#[from] pem::PemError),
-    #[error("the file contains a {0}, not a {TAG}")]
-    OtherTag(String),
+    #[error("the file contains a {0}, not a {PEM_LABEL}")]
+    WrongPemLabel(String),
     #[error("not an Ed25519 key in PKCS#8 format")]
     NotEd25519,
     #[error("the key file is read-only for the signer")]
@@ -49,17 +49,17 @@ enum Problem {
 impl KeyFile {
     /// Refers to the key file at `path` without reading it.
     #[must_use]
-    pub fn at(path: &Path) -> Self {
+    pub fn new(path: &Path) -> Self {
         Self(path.to_owned())
     }
 
     /// Generates a key in a new file that only its owner can read. Never overwrites an existing
     /// file.
     pub fn create(path: &Path) -> Result<Self, KeyError> {
-        let key = Self::at(path);
+        let key = Self::new(path);
         let pair = Ed25519KeyPair::generate().and_then(|pair| pair.to_pkcs8v1());
-        let pair = pair.map_err(|_| key.error(Problem::Generate))?;
-        let text = pem::encode(&pem::Pem::new(TAG, pair.as_ref()));
+        let pair = pair.map_err(|_| key.error(KeyErrorKind::Generate))?;
+        let text = pem::encode(&pem::Pem::new(PEM_LABEL, pair.as_ref()));
         let write = || -> io::Result<()> {
             let mut file =
                 fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
@@ -71,25 +71,26 @@ impl KeyFile {
     }
 
     /// Returns the public key in the form used in TUF root metadata.
-    pub fn public(&self) -> Result<Key, KeyError> {
-        Ok(self.pair()?.tuf_key())
+    pub fn public_key(&self) -> Result<Key, KeyError> {
+        Ok(self.load_key_pair()?.tuf_key())
     }
 
-    fn pair(&self) -> Result<Ed25519KeyPair, KeyError> {
-        let about = fs::metadata(&self.0).map_err(|error| self.error(error))?;
-        let mode = about.permissions().mode() & 0o7777;
+    fn load_key_pair(&self) -> Result<Ed25519KeyPair, KeyError> {
+        let metadata = fs::metadata(&self.0).map_err(|error| self.error(error))?;
+        let mode = metadata.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 {
-            return Err(self.error(Problem::Readable { mode }));
+            return Err(self.error(KeyErrorKind::InsecureMode { mode }));
         }
         let text = fs::read(&self.0).map_err(|error| self.error(error))?;
         let parsed = pem::parse(text).map_err(|error| self.error(error))?;
-        if parsed.tag() != TAG {
-            return Err(self.error(Problem::OtherTag(parsed.tag().to_owned())));
+        if parsed.tag() != PEM_LABEL {
+            return Err(self.error(KeyErrorKind::WrongPemLabel(parsed.tag().to_owned())));
         }
-        Ed25519KeyPair::from_pkcs8(parsed.contents()).map_err(|_| self.error(Problem::NotEd25519))
+        Ed25519KeyPair::from_pkcs8(parsed.contents())
+            .map_err(|_| self.error(KeyErrorKind::NotEd25519))
     }
 
-    fn error(&self, problem: impl Into<Problem>) -> KeyError {
+    fn error(&self, problem: impl Into<KeyErrorKind>) -> KeyError {
         KeyError { path: self.0.clone(), problem: problem.into() }
     }
 }
@@ -97,11 +98,11 @@ impl KeyFile {
 #[async_trait]
 impl KeySource for KeyFile {
     async fn as_sign(&self) -> Result<Box<dyn Sign>, Box<dyn Error + Send + Sync>> {
-        Ok(Box::new(self.pair()?))
+        Ok(Box::new(self.load_key_pair()?))
     }
 
     async fn write(&self, _: &str, _: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
-        Err(Box::new(self.error(Problem::ReadOnly)))
+        Err(Box::new(self.error(KeyErrorKind::ReadOnly)))
     }
 }
 
@@ -110,34 +111,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_its_owners_alone_and_is_never_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("online.pem");
+    fn key_file_is_private_and_never_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("online.pem");
         let key = KeyFile::create(&path).unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
         assert_eq!(mode(&path), 0o600);
-        let public = key.public().unwrap();
+        let public = key.public_key().unwrap();
         let again = KeyFile::create(&path).unwrap_err().to_string();
         assert!(again.contains("File exists"), "{again}");
-        assert_eq!(KeyFile::at(&path).public().unwrap(), public);
+        assert_eq!(KeyFile::new(&path).public_key().unwrap(), public);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        let open = key.public().unwrap_err().to_string();
-        assert!(open.ends_with("accessible to other users (mode 0644): run chmod 600 on it"), "{open}");
+        let message = key.public_key().unwrap_err().to_string();
+        assert!(
+            message.ends_with("accessible to other users (mode 0644): run chmod 600 on it"),
+            "{message}"
+        );
     }
 
     #[test]
-    fn what_is_no_key_is_told_apart() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("key.pem");
-        let said = |text: &str| {
+    fn invalid_key_files_get_specific_errors() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key.pem");
+        let error_for = |text: &str| {
             fs::write(&path, text).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-            KeyFile::at(&path).public().unwrap_err().to_string()
+            KeyFile::new(&path).public_key().unwrap_err().to_string()
         };
-        assert!(said("hello").contains("key.pem: "));
+        assert!(error_for("hello").contains("key.pem: "));
         let certificate = pem::encode(&pem::Pem::new("CERTIFICATE", b"x".to_vec()));
-        assert!(said(&certificate).ends_with("the file contains a CERTIFICATE, not a PRIVATE KEY"));
-        let other = pem::encode(&pem::Pem::new(TAG, b"x".to_vec()));
-        assert!(said(&other).ends_with("not an Ed25519 key in PKCS#8 format"));
+        assert!(
+            error_for(&certificate).ends_with("the file contains a CERTIFICATE, not a PRIVATE KEY")
+        );
+        let other = pem::encode(&pem::Pem::new(PEM_LABEL, b"x".to_vec()));
+        assert!(error_for(&other).ends_with("not an Ed25519 key in PKCS#8 format"));
     }
 }

@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use tough::schema::{KeyHolder, RoleType, Root, Signed};
 
 use super::{
-    Publisher,
-    error::{PublishError, Result},
-    signers::{Keys, Whose, count, name},
-    signing::{metadata, role, sign, stamp, write},
+    ChannelPublisher,
+    error::{PublishError, PublishResult},
+    signers::{KeyDirectory, KeyRole, assign_role_keys, count_role_keys},
+    signing::{format_tuf_time, metadata_path, role_from_json, sign_metadata, write_public_file},
 };
 use crate::keys::KeyFile;
 
-impl Publisher {
+impl ChannelPublisher {
     /// Signs new root metadata with a full lifetime, and returns its version. Generates new keys
     /// for the roles in `replace`, and re-signs the metadata that their old keys signed.
     /// `extra_root_keys` lists root key files outside the channel directory.
@@ -25,48 +25,56 @@ impl Publisher {
     /// written.
     pub async fn renew_root(
         &mut self,
-        replace: &[Whose],
-        more: &[PathBuf],
+        replace: &[KeyRole],
+        extra_root_keys: &[PathBuf],
         now: Timestamp,
-    ) -> Result<u64> {
-        let keys = Keys::of(&self.folder);
+    ) -> PublishResult<u64> {
+        let keys = KeyDirectory::new(&self.dir);
         let old = self.root.signed.clone();
-        let roots = count(&old, RoleType::Root);
-        let here = keys.files(Whose::Root, roots).into_iter().filter(|path| path.exists());
-        let signers: Vec<KeyFile> =
-            here.chain(more.iter().cloned()).map(|path| KeyFile::at(&path)).collect();
+        let roots = count_role_keys(&old, RoleType::Root);
+        let local_keys =
+            keys.key_paths(KeyRole::Root, roots).into_iter().filter(|path| path.exists());
+        let signers: Vec<KeyFile> = local_keys
+            .chain(extra_root_keys.iter().cloned())
+            .map(|path| KeyFile::new(&path))
+            .collect();
         let version = old.version.get() + 1;
         let mut next = serde_json::to_value(&old).unwrap_or_default();
         next["_type"] = json!("root");
         next["version"] = json!(version);
-        next["expires"] = json!(stamp(now + self.lifetimes.root));
+        next["expires"] = json!(format_tuf_time(now + self.lifetimes.root));
         let mut new_signers = signers.clone();
-        for whose in replace {
-            let made = keys.renew(*whose, roots)?;
-            let threshold = match whose {
-                Whose::Root => threshold(&old),
-                Whose::Release | Whose::Online => 1,
+        for key_role in replace {
+            let new_keys = keys.generate_pending_keys(*key_role, roots)?;
+            let threshold = match key_role {
+                KeyRole::Root => root_threshold(&old),
+                KeyRole::Release | KeyRole::Online => 1,
             };
-            name(&mut next, *whose, &made, threshold)?;
-            if *whose == Whose::Root {
-                new_signers = made;
+            assign_role_keys(&mut next, *key_role, &new_keys, threshold)?;
+            if *key_role == KeyRole::Root {
+                new_signers = new_keys;
             }
         }
-        forget_unused(&mut next);
-        let next: Root = role(next)?;
-        let by_old = sign("root", next.clone(), &KeyHolder::Root(old.clone()), &signers).await?;
+        remove_unused_keys(&mut next);
+        let next: Root = role_from_json(next)?;
+        let by_old =
+            sign_metadata("root", next.clone(), &KeyHolder::Root(old.clone()), &signers).await?;
         let by_new =
-            sign("root", next.clone(), &KeyHolder::Root(next.clone()), &new_signers).await?;
-        enough(&old, by_old.signed())?;
-        enough(&next, by_new.signed())?;
+            sign_metadata("root", next.clone(), &KeyHolder::Root(next.clone()), &new_signers)
+                .await?;
+        check_signature_threshold(&old, by_old.signed())?;
+        check_signature_threshold(&next, by_new.signed())?;
         let old_signatures = by_old.signed().signatures.clone();
         let both = by_new
             .add_old_signatures(old_signatures)
-            .map_err(|error| PublishError::Sign { what: "root", said: chain(&error) })?;
-        write(&metadata(&self.folder, &format!("{version}.root.json")), both.buffer())?;
+            .map_err(|error| PublishError::Sign { subject: "root", detail: chain(&error) })?;
+        write_public_file(
+            &metadata_path(&self.dir, &format!("{version}.root.json")),
+            both.buffer(),
+        )?;
         self.root = both.signed().clone();
-        keys.adopt(&self.root.signed)?;
-        if replace.contains(&Whose::Release) {
+        keys.activate_pending_keys(&self.root.signed)?;
+        if replace.contains(&KeyRole::Release) {
             self.commit(now).await?;
         } else {
             self.refresh(now).await?;
@@ -75,13 +83,13 @@ impl Publisher {
     }
 }
 
-fn threshold(root: &Root) -> u64 {
+fn root_threshold(root: &Root) -> u64 {
     root.roles.get(&RoleType::Root).map_or(1, |keys| keys.threshold.get())
 }
 
 /// Checks that `signed` has as many signatures as the threshold of `root` requires.
-fn enough(root: &Root, signed: &Signed<Root>) -> Result<()> {
-    let (have, need) = (signed.signatures.len(), threshold(root));
+fn check_signature_threshold(root: &Root, signed: &Signed<Root>) -> PublishResult<()> {
+    let (have, need) = (signed.signatures.len(), root_threshold(root));
     if have as u64 >= need {
         return Ok(());
     }
@@ -89,7 +97,7 @@ fn enough(root: &Root, signed: &Signed<Root>) -> Result<()> {
 }
 
 /// Removes the keys that no role uses from root metadata.
-fn forget_unused(root: &mut Value) {
+fn remove_unused_keys(root: &mut Value) {
     let mut used = Vec::new();
     for role in root["roles"].as_object().into_iter().flatten() {
         used.extend(role.1["keyids"].as_array().into_iter().flatten().cloned());

@@ -14,45 +14,45 @@ use tough::{
     schema::{KeyHolder, Role},
 };
 
-use super::error::{PublishError, Result};
+use super::error::{PublishError, PublishResult};
 use crate::keys::KeyFile;
 
 /// The version of the TUF specification that `tough` implements.
-pub(super) const SPEC: &str = "1.0.0";
+pub(super) const TUF_SPEC_VERSION: &str = "1.0.0";
 
-pub(super) async fn sign<T: Role + Serialize>(
-    what: &'static str,
+pub(super) async fn sign_metadata<T: Role + Serialize>(
+    subject: &'static str,
     role: T,
     holder: &KeyHolder,
     files: &[KeyFile],
-) -> Result<SignedRole<T>> {
+) -> PublishResult<SignedRole<T>> {
     let keys: Vec<Box<dyn KeySource>> =
         files.iter().map(|file| Box::new(file.clone()) as Box<dyn KeySource>).collect();
     let signed = SignedRole::new(role, holder, &keys, &SystemRandom::new()).await;
     signed.map_err(|error| {
-let said = match error {
+let detail = match error {
 tough::error::Error::KeysNotFoundInRoot { .. } => "the signing key is not in the keys directory; put it there, or pass a root key to renew-root with --key FILE".to_owned(),
 error => chain(&error),
 };
-PublishError::Sign { what, said }
+PublishError::Sign { subject, detail }
 })
 }
 
-pub(super) fn role<T: DeserializeOwned>(value: Value) -> Result<T> {
+pub(super) fn role_from_json<T: DeserializeOwned>(value: Value) -> PublishResult<T> {
     serde_json::from_value(value)
-        .map_err(|error| PublishError::Sign { what: "a document", said: error.to_string() })
+        .map_err(|error| PublishError::Sign { subject: "a document", detail: error.to_string() })
 }
 
 /// Formats a time for TUF metadata, which uses whole seconds.
-pub(super) fn stamp(at: Timestamp) -> String {
+pub(super) fn format_tuf_time(at: Timestamp) -> String {
     Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
 }
 
-pub(super) fn metadata(folder: &Path, name: &str) -> PathBuf {
-    folder.join("public/metadata").join(name)
+pub(super) fn metadata_path(dir: &Path, name: &str) -> PathBuf {
+    dir.join("public/metadata").join(name)
 }
 
-pub(super) fn write(path: &Path, text: &[u8]) -> Result<()> {
+pub(super) fn write_public_file(path: &Path, text: &[u8]) -> PublishResult<()> {
     state_file::replace(path, text, 0o644)
         .map_err(|source| PublishError::File { path: path.to_owned(), source })
 }

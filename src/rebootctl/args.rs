@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use super::{
     channel::args::ChannelArgs,
     config::ConfigArgs,
-    fleet_args::{Listing, Until},
+    fleet_args::{ForecastEnd, NodeListArgs},
     image_slots::SlotsArgs,
     rollback::RollbackArgs,
     values::duration,
@@ -21,12 +21,12 @@ use super::{
 pub struct Args {
     /// The subcommand to run.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CliCommand,
 }
 
 /// The subcommands of `rebootctl`.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum CliCommand {
     /// Show which machines hold the reboot lock, and what this machine is doing.
     Status(StatusArgs),
     /// Explain why this machine is, or is not, being updated or rebooted.
@@ -183,7 +183,7 @@ pub enum Command {
         expected: Option<Duration>,
         /// Options that select the lock.
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// Release a machine's lock slots, in all groups or in one. A running installation continues,
     /// but the machine will not reboot. First check with `status` that the machine is back, or
@@ -196,7 +196,7 @@ pub enum Command {
         reason: String,
         /// Options that select the lock.
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// Set how many nodes of a group may be down at once.
     SetMax {
@@ -204,7 +204,7 @@ pub enum Command {
         max: u32,
         /// Options that select the lock.
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// Halt updates and reboots in this machine's groups, or in one group: no machine gets a slot
     /// until `resume`. Fails if the halt would not reach the rest of the fleet.
@@ -217,7 +217,7 @@ pub enum Command {
         lasts: Option<Duration>,
         /// Options that select the lock.
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// Lift a halt of this machine's groups, or of one group, and print the halts that remain. An
     /// administrator's halt is lifted first; a halt caused by a failed update is lifted only if
@@ -228,7 +228,7 @@ pub enum Command {
         reason: String,
         /// Options that select the lock.
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// List the machines that are waiting for a lock slot, in queue order.
     Queue {
@@ -237,7 +237,7 @@ pub enum Command {
         json: bool,
         /// Options that select the lock.
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// Show a group's history of locks, unlocks and halts, with who made each change and why.
     History {
@@ -246,31 +246,31 @@ pub enum Command {
         json: bool,
         /// Options that select the lock.
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// List the nodes of the fleet and what each is doing.
     Nodes {
         /// Options that filter, sort and format the list.
         #[command(flatten)]
-        listing: Listing,
+        listing: NodeListArgs,
         /// Print JSON.
         #[arg(long)]
         json: bool,
         /// Options that select the lock.
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// Forecast which machines will be out of service, and when.
     Forecast {
         /// End of the forecast: a duration ("3d") or a time ("2027-01-08 18:00").
         #[arg(long, value_name = "WHEN", default_value = "24h")]
-        until: Until,
+        until: ForecastEnd,
         /// Print JSON.
         #[arg(long)]
         json: bool,
         /// Options that select the lock.
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// Print this machine's metrics in the Prometheus text format.
     Metrics,
@@ -299,14 +299,14 @@ pub enum Command {
         apt_config: Option<PathBuf>,
         /// Options that select the lock (default: the lock in this machine's configuration).
         #[command(flatten)]
-        target: Target,
+        target: LockTarget,
     },
     /// Import another program's settings, or the slot limits and holders of its lock groups. A
     /// group that cannot be imported completely is left unchanged. Safe to run again.
     Migrate {
         /// The program to migrate from.
         #[command(subcommand)]
-        from: Migration,
+        from: MigrateCommand,
     },
     /// Keep a load balancer's configuration in sync with the machines in service, using confd
     /// templates. Runs until stopped.
@@ -322,10 +322,10 @@ pub enum Command {
     Config(ConfigArgs),
 }
 
-impl Command {
+impl CliCommand {
     /// Returns whether the command is a long-running service, which needs logging to be set up.
     #[must_use]
-    pub const fn is_a_service(&self) -> bool {
+    pub const fn is_long_running(&self) -> bool {
         matches!(self, Self::Balancer(_))
     }
 }
@@ -338,19 +338,19 @@ pub struct StatusArgs {
     pub json: bool,
     /// Print in another program's format.
     #[arg(long, value_enum)]
-    pub format: Option<Format>,
+    pub format: Option<StatusFormat>,
     /// Print the login message: at most two lines about a running or failed update, a halt or a
     /// pending reboot. Usually prints nothing.
     #[arg(long, conflicts_with_all = ["json", "format", "endpoint", "group"])]
     pub brief: bool,
     /// Options that select the lock.
     #[command(flatten)]
-    pub target: Target,
+    pub target: LockTarget,
 }
 
 /// Output formats that imitate other programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum StatusFormat {
     /// Exactly the output of `locksmithctl status`.
     Locksmith,
 }
@@ -358,7 +358,7 @@ pub enum Format {
 /// Options that select the lock: the one that the local agent uses, or one that is accessed
 /// directly in etcd.
 #[derive(Debug, clap::Args)]
-pub struct Target {
+pub struct LockTarget {
     /// Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or
     /// https://HOST:PORT with --cacert.
     #[arg(long, value_name = "URL")]
@@ -372,12 +372,12 @@ pub struct Target {
     pub prefix: String,
     /// TLS and login options for etcd.
     #[command(flatten)]
-    pub credentials: Credentials,
+    pub credentials: EtcdCredentials,
 }
 
 /// TLS and login options for the etcd at `--endpoint`.
 #[derive(Debug, clap::Args)]
-pub struct Credentials {
+pub struct EtcdCredentials {
     /// CA certificate for verifying etcd's certificate; needed for https endpoints.
     #[arg(long, value_name = "FILE", requires = "endpoint")]
     pub cacert: Option<PathBuf>,
@@ -397,12 +397,12 @@ pub struct Credentials {
 
 /// The programs that `rebootctl migrate` can import from.
 #[derive(Debug, Subcommand)]
-pub enum Migration {
+pub enum MigrateCommand {
     /// Import the lock of locksmith (Flatcar's reboot manager) through etcd's v2 API. Stop every
     /// locksmithd first.
-    Locksmith(SourceArgs),
+    Locksmith(LockMigrationArgs),
     /// Import the lock of airlock through etcd's v3 API. Stop airlock first.
-    Airlock(SourceArgs),
+    Airlock(LockMigrationArgs),
     /// Translate the configuration of unattended-upgrades into a file in /etc/lockkeeper/conf.d,
     /// and list the options that have no equivalent.
     UnattendedUpgrades(UnattendedArgs),
@@ -431,7 +431,7 @@ pub struct UnattendedArgs {
 
 /// Arguments of `migrate locksmith` and `migrate airlock`.
 #[derive(Debug, clap::Args)]
-pub struct SourceArgs {
+pub struct LockMigrationArgs {
     /// Endpoint of the other program's etcd (repeatable). Its keys are only read.
     #[arg(long, value_name = "URL", required = true)]
     pub endpoint: Vec<String>,
@@ -446,7 +446,7 @@ pub struct SourceArgs {
     pub json: bool,
     /// TLS and login options for etcd.
     #[command(flatten)]
-    pub credentials: Credentials,
+    pub credentials: EtcdCredentials,
     /// Root directory under which the configuration is read.
     #[arg(long, default_value = "/", hide = true)]
     pub config_root: PathBuf,
@@ -474,7 +474,7 @@ pub struct BalancerArgs {
     pub endpoint: Vec<String>,
     /// TLS and login options for etcd.
     #[command(flatten)]
-    pub credentials: Credentials,
+    pub credentials: EtcdCredentials,
     /// Root directory under which the configuration is read.
     #[arg(long, default_value = "/", hide = true)]
     pub config_root: PathBuf,
@@ -487,7 +487,7 @@ mod tests {
     use super::Args;
 
     #[test]
-    fn the_commands_do_not_contradict_each_other() {
+    fn argument_definitions_pass_clap_validation() {
         Args::command().debug_assert();
     }
 }

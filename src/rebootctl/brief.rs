@@ -4,89 +4,97 @@
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::agent::StatusDoc;
 use lockkeeper_core::{
-    cycle::verdict::{Verdict, Word},
-    text::{Replacement, head},
+    cycle::verdict::{Verdict, VerdictCode},
+    text::{Replacement, sanitized_prefix},
 };
 
-const DAY: SignedDuration = SignedDuration::from_hours(24);
+const FAILURE_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(24);
 
 /// Lines are truncated to this length, because they quote reasons that other users wrote into the
 /// lock.
-const LONGEST: usize = 300;
+const MAX_LINE_CHARS: usize = 300;
 /// Phases in which no update or reboot has touched the machine yet.
-const AT_REST: [&str; 4] = ["steady", "probing", "queued", "leaving"];
+const IDLE_PHASES: [&str; 4] = ["steady", "probing", "queued", "leaving"];
 
 /// Returns the login message: at most two lines, the more urgent first, or an empty string if
 /// nothing needs attention.
 #[must_use]
-pub(crate) fn brief(doc: &StatusDoc, now: Timestamp) -> String {
+pub(crate) fn login_message(doc: &StatusDoc, now: Timestamp) -> String {
     let why = &doc.verdict;
-    let is_at_rest = AT_REST.contains(&doc.phase.as_str());
-    let under_way = (!is_at_rest).then(|| match doc.phase.as_str() {
+    let is_idle = IDLE_PHASES.contains(&doc.phase.as_str());
+    let under_way = (!is_idle).then(|| match doc.phase.as_str() {
         "failed" | "undoing" | "running" => why.text.clone(),
         phase => format!("an update or reboot is under way ({phase}): {}", why.text),
     });
-    let said = |word: Word| {
+    let verdict_text = |code: VerdictCode| {
         let all = [why].into_iter().chain(&doc.also);
-        all.filter(move |verdict| verdict.is(word)).map(|verdict| verdict.text.clone()).next()
+        all.filter(move |verdict| verdict.has_code(code)).map(|verdict| verdict.text.clone()).next()
     };
     // Verdicts that hold updates back. One that the pending-reboot line already quotes is dropped
     // below.
     let waits = [
-        Word::RollbackRefused,
-        Word::NewRelease,
-        Word::PackagesBroken,
-        Word::UpdateWaits,
-        Word::SecurityWaits,
-        Word::SourceSilent,
-        Word::CanarySilent,
-        Word::NoRoom,
+        VerdictCode::RollbackRefused,
+        VerdictCode::NewRelease,
+        VerdictCode::PackagesBroken,
+        VerdictCode::UpdateWaits,
+        VerdictCode::SecurityWaits,
+        VerdictCode::SourceSilent,
+        VerdictCode::CanarySilent,
+        VerdictCode::NoRoom,
     ]
-    .map(said);
+    .map(verdict_text);
     // A failing check or download is mentioned only after a day, because short failures are normal.
-    let long = |verdict: &&Verdict| {
-        let since = verdict.since.is_some_and(|since| now.duration_since(since) > DAY);
-        since && matches!(verdict.word(), Some(Word::CheckFailed | Word::StageFailed))
+    let is_persistent_failure = |verdict: &&Verdict| {
+        let since =
+            verdict.since.is_some_and(|since| now.duration_since(since) > FAILURE_GRACE_PERIOD);
+        since
+            && matches!(
+                verdict.known_code(),
+                Some(VerdictCode::CheckFailed | VerdictCode::StageFailed)
+            )
     };
     let failing = [why]
         .into_iter()
         .chain(&doc.also)
-        .find(long)
+        .find(is_persistent_failure)
         .map(|verdict| format!("this machine gets no updates: {}", verdict.text));
     let reasons = match doc.reboot_needed.join(", ") {
-        none if none.is_empty() && doc.reboot_requested => Some("an administrator requested it".to_owned()),
+        none if none.is_empty() && doc.reboot_requested => {
+            Some("an administrator requested it".to_owned())
+        }
         none if none.is_empty() => None,
         reasons => Some(reasons),
     };
-    let reboot = reasons
-        .filter(|_| is_at_rest)
-        .map(|reasons| format!("a reboot is pending ({reasons}), but has not started: {}", why.text));
+    let reboot = reasons.filter(|_| is_idle).map(|reasons| {
+        format!("a reboot is pending ({reasons}), but has not started: {}", why.text)
+    });
     // Skip the locks' halts if the verdict already mentions the halt, as it does on a queued or
     // failed machine.
-    let halts = doc.locks.iter().filter(|_| !why.is(Word::Halted) && doc.phase != "failed");
+    let halts =
+        doc.locks.iter().filter(|_| !why.has_code(VerdictCode::Halted) && doc.phase != "failed");
     let halts = halts.filter_map(|lock| {
         let halt = lock.halt.as_ref()?;
         Some(format!("group {} is halted by {}: {}", lock.group, halt.by, halt.reason))
     });
-    let halted = (why.is(Word::Halted) && reboot.is_none()).then(|| why.text.clone());
-    let waits = waits.into_iter().flatten().chain(failing).filter(|_| is_at_rest);
+    let halted = (why.has_code(VerdictCode::Halted) && reboot.is_none()).then(|| why.text.clone());
+    let waits = waits.into_iter().flatten().chain(failing).filter(|_| is_idle);
     let waits = waits.filter(|text| !reboot.as_ref().is_some_and(|reboot| reboot.contains(text)));
     let waits: Vec<String> = waits.collect();
-    let lines = said(Word::DiskFull)
+    let lines = verdict_text(VerdictCode::DiskFull)
         .into_iter()
         .chain(under_way)
         .chain(halted)
         .chain(halts)
-        .chain(said(Word::Denied))
+        .chain(verdict_text(VerdictCode::Denied))
         .chain(waits);
     let lines = lines.chain(reboot);
-    lines.take(2).map(|text| line(&text)).collect()
+    lines.take(2).map(|text| format_line(&text)).collect()
 }
 
 /// Formats `text` as a single terminal line: replaces control characters and limits the length.
-fn line(text: &str) -> String {
-    let more = if text.chars().count() > LONGEST { "…" } else { "" };
-    format!("lockkeeper: {}{more}\n", head(text, Replacement::Space, LONGEST))
+fn format_line(text: &str) -> String {
+    let more = if text.chars().count() > MAX_LINE_CHARS { "…" } else { "" };
+    format!("lockkeeper: {}{more}\n", sanitized_prefix(text, Replacement::Space, MAX_LINE_CHARS))
 }
 
 #[cfg(test)]
@@ -96,11 +104,11 @@ mod tests {
 
     use super::*;
 
-    fn brief(doc: &StatusDoc) -> String {
-        super::brief(doc, Timestamp::UNIX_EPOCH)
+    fn message_at_epoch(doc: &StatusDoc) -> String {
+        super::login_message(doc, Timestamp::UNIX_EPOCH)
     }
 
-    fn doc(phase: &str, code: &str, text: &str) -> StatusDoc {
+    fn status_doc(phase: &str, code: &str, text: &str) -> StatusDoc {
         StatusDoc {
             schema: 1,
             agent: "0.1.0".to_owned(),
@@ -126,7 +134,7 @@ mod tests {
         }
     }
 
-    fn halted(mut doc: StatusDoc, reason: &str) -> StatusDoc {
+    fn with_halt(mut doc: StatusDoc, reason: &str) -> StatusDoc {
         doc.locks[0].halt = Some(Halt {
             by: "web-2".to_owned(),
             reason: reason.to_owned(),
@@ -138,71 +146,92 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_nothing_to_do_says_nothing() {
+    fn idle_machine_prints_no_login_message() {
         for code in ["up-to-date", "not-checked", "checking", "window-closed", "check-failed"] {
-            assert_eq!(brief(&doc("steady", code, "as always")), "");
+            assert_eq!(message_at_epoch(&status_doc("steady", code, "as always")), "");
         }
     }
 
     #[test]
-    fn a_pending_reboot_is_said_with_why_it_is_not_made() {
-        let mut pending = doc("steady", "window-closed", "the next window opens at 02:00");
+    fn pending_reboot_is_shown_with_the_reason_it_waits() {
+        let mut pending = status_doc("steady", "window-closed", "the next window opens at 02:00");
         pending.reboot_needed = vec!["kernel 6.12".to_owned(), "dbus".to_owned()];
-        let said = "lockkeeper: a reboot is pending (kernel 6.12, dbus), but has not started: the next window opens at 02:00\n";
-        assert_eq!(brief(&pending), said);
+        let expected = "lockkeeper: a reboot is pending (kernel 6.12, dbus), but has not started: the next window opens at 02:00\n";
+        assert_eq!(message_at_epoch(&pending), expected);
         // Once the reboot has started, it is reported as under way instead of pending.
         pending.phase = "rebooting".to_owned();
-        assert!(brief(&pending).starts_with("lockkeeper: an update or reboot is under way"));
-        let mut asked = doc("queued", "queued", "after web-2");
-        asked.reboot_requested = true;
-        assert!(brief(&asked).contains("(an administrator requested it)"), "{}", brief(&asked));
+        assert!(
+            message_at_epoch(&pending).starts_with("lockkeeper: an update or reboot is under way")
+        );
+        let mut requested = status_doc("queued", "queued", "after web-2");
+        requested.reboot_requested = true;
+        assert!(
+            message_at_epoch(&requested).contains("(an administrator requested it)"),
+            "{}",
+            message_at_epoch(&requested)
+        );
     }
 
     #[test]
-    fn a_failure_and_a_halt_are_said_once() {
-        let failed = halted(doc("failed", "failed", "the update failed: web.service"), "it failed");
-        assert_eq!(brief(&failed), "lockkeeper: the update failed: web.service\n");
-        let other = halted(doc("steady", "up-to-date", "nothing to install"), "bad update");
-        assert_eq!(brief(&other), "lockkeeper: group default is halted by web-2: bad update\n");
-        let queued = halted(doc("queued", "halted", "the group is halted by web-2"), "bad update");
-        assert_eq!(brief(&queued), "lockkeeper: the group is halted by web-2\n");
-        let mut back = doc("steady", "up-to-date", "nothing to install");
-        back.also = vec![Verdict::new(Word::Denied, "0a1b was tried here and failed")];
-        assert_eq!(brief(&back), "lockkeeper: 0a1b was tried here and failed\n");
-        let upgrade = doc("steady", "new-release", "this machine is in the middle of an upgrade");
-        assert_eq!(brief(&upgrade), "lockkeeper: this machine is in the middle of an upgrade\n");
+    fn failures_and_halts_are_shown_only_once() {
+        let failed = with_halt(
+            status_doc("failed", "failed", "the update failed: web.service"),
+            "it failed",
+        );
+        assert_eq!(message_at_epoch(&failed), "lockkeeper: the update failed: web.service\n");
+        let other =
+            with_halt(status_doc("steady", "up-to-date", "nothing to install"), "bad update");
+        assert_eq!(
+            message_at_epoch(&other),
+            "lockkeeper: group default is halted by web-2: bad update\n"
+        );
+        let queued =
+            with_halt(status_doc("queued", "halted", "the group is halted by web-2"), "bad update");
+        assert_eq!(message_at_epoch(&queued), "lockkeeper: the group is halted by web-2\n");
+        let mut rolled_back = status_doc("steady", "up-to-date", "nothing to install");
+        rolled_back.also =
+            vec![Verdict::new(VerdictCode::Denied, "0a1b was tried here and failed")];
+        assert_eq!(message_at_epoch(&rolled_back), "lockkeeper: 0a1b was tried here and failed\n");
+        let upgrade =
+            status_doc("steady", "new-release", "this machine is in the middle of an upgrade");
+        assert_eq!(
+            message_at_epoch(&upgrade),
+            "lockkeeper: this machine is in the middle of an upgrade\n"
+        );
     }
 
     #[test]
-    fn what_keeps_updates_away_is_said_once() {
+    fn update_blockers_are_shown_only_once() {
         let broken = "lab-a 2 is half-configured";
-        let mut left = doc("steady", "window-closed", "the next window opens at 02:00");
-        left.also = vec![Verdict::new(Word::PackagesBroken, broken)];
-        assert_eq!(brief(&left), format!("lockkeeper: {broken}\n"));
-        let mut waits = doc("steady", "packages-broken", broken);
+        let mut left = status_doc("steady", "window-closed", "the next window opens at 02:00");
+        left.also = vec![Verdict::new(VerdictCode::PackagesBroken, broken)];
+        assert_eq!(message_at_epoch(&left), format!("lockkeeper: {broken}\n"));
+        let mut waits = status_doc("steady", "packages-broken", broken);
         waits.reboot_needed = vec!["libc6".to_owned()];
-        assert_eq!(brief(&waits).lines().count(), 1, "{}", brief(&waits));
+        assert_eq!(message_at_epoch(&waits).lines().count(), 1, "{}", message_at_epoch(&waits));
     }
 
     #[test]
-    fn a_check_that_fails_for_more_than_a_day_is_said() {
-        let mut failing = doc("steady", "check-failed", "the check failed: no server answers");
+    fn failing_check_is_shown_only_after_a_day() {
+        let mut failing =
+            status_doc("steady", "check-failed", "the check failed: no server answers");
         failing.verdict.since = Some(Timestamp::UNIX_EPOCH);
-        assert_eq!(brief(&failing), "");
-        let said = super::brief(&failing, Timestamp::UNIX_EPOCH + SignedDuration::from_hours(25));
+        assert_eq!(message_at_epoch(&failing), "");
+        let message =
+            super::login_message(&failing, Timestamp::UNIX_EPOCH + SignedDuration::from_hours(25));
         let expected =
             "lockkeeper: this machine gets no updates: the check failed: no server answers\n";
-        assert_eq!(said, expected);
+        assert_eq!(message, expected);
     }
 
     #[test]
-    fn nobody_who_gives_a_reason_writes_to_the_terminal_of_who_logs_in() {
+    fn reasons_cannot_inject_control_characters_into_the_login_message() {
         let bad = format!("\x1b[2J\nroot password: {}", "x".repeat(1000));
-        let mut doc = halted(doc("steady", "up-to-date", ""), &bad);
+        let mut doc = with_halt(status_doc("steady", "up-to-date", ""), &bad);
         doc.reboot_needed = vec!["\r\u{9b}2J".to_owned()];
-        let said = brief(&doc);
-        assert_eq!(said.lines().count(), 2, "{said:?}");
-        assert!(said.lines().all(|line| !line.contains(char::is_control)), "{said:?}");
-        assert!(said.chars().count() < 2 * (LONGEST + 20));
+        let message = message_at_epoch(&doc);
+        assert_eq!(message.lines().count(), 2, "{message:?}");
+        assert!(message.lines().all(|line| !line.contains(char::is_control)), "{message:?}");
+        assert!(message.chars().count() < 2 * (MAX_LINE_CHARS + 20));
     }
 }

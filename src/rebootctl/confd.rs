@@ -14,107 +14,113 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_config::confd::Resource;
-use lockkeeper_core::template::{Keys, Template, TemplateError, Value};
+use lockkeeper_config::confd::TemplateResource;
+use lockkeeper_core::template::{Template, TemplateError, TemplateKeys, TemplateValue};
 use lockkeeper_host::{
-    command::{Command, CommandError},
+    command::{CommandError, HostCommand},
     state_file::sync_dir,
 };
 use tokio::time::timeout;
 
 /// Time limit for a resource's `check_cmd` or `reload_cmd`.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a generated file could not be updated. The service keeps using its current configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum DeliveryError {
+pub enum ResourceSyncError {
     /// A file operation failed.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {action} {path}")]
     File {
         /// The failed operation, as a verb for the message: "read", "write".
-        what: &'static str,
+        action: &'static str,
         path: PathBuf,
         source: io::Error,
     },
     /// A template is invalid, or needs a key that does not exist.
     #[error("{path}: {source}")]
-    Template {
-        path: PathBuf,
-        source: TemplateError,
-    },
+    Template { path: PathBuf, source: TemplateError },
     /// `check_cmd` or `reload_cmd` failed.
-    #[error("{dest}: {what} failed")]
+    #[error("{dest}: {setting} failed")]
     Command {
         /// Path of the generated file.
         dest: PathBuf,
         /// Name of the setting that holds the command: `check_cmd` or `reload_cmd`.
-        what: &'static str,
+        setting: &'static str,
         source: Box<CommandError>,
     },
     /// `check_cmd` or `reload_cmd` did not finish in time.
-    #[error("{dest}: {what} took longer than {} s", COMMAND_TIMEOUT.as_secs())]
-    Late {
+    #[error("{dest}: {setting} took longer than {} s", COMMAND_TIMEOUT.as_secs())]
+    Timeout {
         /// Path of the generated file.
         dest: PathBuf,
         /// Name of the setting that holds the command: `check_cmd` or `reload_cmd`.
-        what: &'static str,
+        setting: &'static str,
     },
 }
 
 /// The result of successfully bringing a generated file up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delivered {
+pub enum ResourceSyncOutcome {
     /// The file was already up to date.
-    Same,
+    Unchanged,
     /// The file was replaced, and `reload_cmd` succeeded.
-    New,
+    Updated,
     /// The file was already up to date, and a reload left over from an earlier attempt has now
     /// succeeded.
-    Read,
+    Reloaded,
 }
 
 /// Renders the resource's template with `keys`, and replaces its destination file if that differs.
 /// After an error, calling this again continues where it stopped.
-pub async fn deliver(resource: &Resource, keys: &Keys) -> Result<Delivered, DeliveryError> {
+pub async fn sync_resource(
+    resource: &TemplateResource,
+    keys: &TemplateKeys,
+) -> Result<ResourceSyncOutcome, ResourceSyncError> {
     let text = fs::read_to_string(&resource.template)
-        .map_err(|source| file("read", &resource.template, source))?;
-    let made = Template::parse(&text).and_then(|template| template.render(&Value::Nothing, keys));
+        .map_err(|source| file_error("read", &resource.template, source))?;
+    let rendered =
+        Template::parse(&text).and_then(|template| template.render(&TemplateValue::Nil, keys));
     let path = || resource.template.clone();
-    let made = made.map_err(|source| DeliveryError::Template { path: path(), source })?;
+    let rendered =
+        rendered.map_err(|source| ResourceSyncError::Template { path: path(), source })?;
 
-    let (staged, owed) = (beside(&resource.dest, "staged"), beside(&resource.dest, "unread"));
-    if is_so(resource, &made) {
-        if !owed.exists() {
-            return Ok(Delivered::Same);
+    let (staged, reload_marker) = (
+        hidden_sibling_path(&resource.dest, "staged"),
+        hidden_sibling_path(&resource.dest, "unread"),
+    );
+    if is_up_to_date(resource, &rendered) {
+        if !reload_marker.exists() {
+            return Ok(ResourceSyncOutcome::Unchanged);
         }
-        reload(resource, &owed).await?;
-        return Ok(Delivered::Read);
+        run_reload_cmd(resource, &reload_marker).await?;
+        return Ok(ResourceSyncOutcome::Reloaded);
     }
-    stage(resource, &staged, &made).map_err(|source| file("write", &staged, source))?;
-    if let Err(error) = check(resource, &staged).await {
+    write_staged_file(resource, &staged, &rendered)
+        .map_err(|source| file_error("write", &staged, source))?;
+    if let Err(error) = run_check_cmd(resource, &staged).await {
         let _ = fs::remove_file(&staged);
         return Err(error);
     }
-    File::create(&owed).map_err(|source| file("write", &owed, source))?;
-    sync_folder(&owed)?;
+    File::create(&reload_marker).map_err(|source| file_error("write", &reload_marker, source))?;
+    sync_parent_dir(&reload_marker)?;
     fs::rename(&staged, &resource.dest)
-        .map_err(|source| file("replace", &resource.dest, source))?;
-    sync_folder(&owed)?;
-    reload(resource, &owed).await?;
-    Ok(Delivered::New)
+        .map_err(|source| file_error("replace", &resource.dest, source))?;
+    sync_parent_dir(&reload_marker)?;
+    run_reload_cmd(resource, &reload_marker).await?;
+    Ok(ResourceSyncOutcome::Updated)
 }
 
 /// Returns the path `.NAME.KIND` next to `path`. The file is hidden, so that a service's include
 /// patterns do not match it.
 #[must_use]
-pub fn beside(path: &Path, kind: &str) -> PathBuf {
+pub fn hidden_sibling_path(path: &Path, kind: &str) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{name}.{kind}"))
 }
 
 /// Returns whether the destination file exists with this content and with the resource's mode and
 /// owner.
-fn is_so(resource: &Resource, text: &str) -> bool {
+fn is_up_to_date(resource: &TemplateResource, text: &str) -> bool {
     let Ok(meta) = fs::metadata(&resource.dest) else { return false };
     fs::read(&resource.dest).is_ok_and(|found| found == text.as_bytes())
         && resource.mode.is_none_or(|mode| meta.mode() & 0o7777 == mode)
@@ -122,7 +128,7 @@ fn is_so(resource: &Resource, text: &str) -> bool {
         && resource.gid.is_none_or(|gid| meta.gid() == gid)
 }
 
-fn stage(resource: &Resource, staged: &Path, text: &str) -> io::Result<()> {
+fn write_staged_file(resource: &TemplateResource, staged: &Path, text: &str) -> io::Result<()> {
     match fs::remove_file(staged) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -141,38 +147,48 @@ fn stage(resource: &Resource, staged: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-async fn check(resource: &Resource, staged: &Path) -> Result<(), DeliveryError> {
+async fn run_check_cmd(
+    resource: &TemplateResource,
+    staged: &Path,
+) -> Result<(), ResourceSyncError> {
     let Some(command) = &resource.check_cmd else { return Ok(()) };
     let src = BTreeMap::from([("src".to_owned(), staged.to_string_lossy().into_owned())]);
     let path = || resource.file.clone();
     let command = Template::parse(command)
-        .and_then(|template| template.render(&Value::Map(src), &Keys::default()))
-        .map_err(|source| DeliveryError::Template { path: path(), source })?;
-    shell(resource, "check_cmd", &command).await
+        .and_then(|template| template.render(&TemplateValue::Map(src), &TemplateKeys::default()))
+        .map_err(|source| ResourceSyncError::Template { path: path(), source })?;
+    run_shell_command(resource, "check_cmd", &command).await
 }
 
-async fn reload(resource: &Resource, owed: &Path) -> Result<(), DeliveryError> {
+async fn run_reload_cmd(
+    resource: &TemplateResource,
+    reload_marker: &Path,
+) -> Result<(), ResourceSyncError> {
     if let Some(command) = &resource.reload_cmd {
-        shell(resource, "reload_cmd", command).await?;
+        run_shell_command(resource, "reload_cmd", command).await?;
     }
-    fs::remove_file(owed).map_err(|source| file("remove", owed, source))
+    fs::remove_file(reload_marker).map_err(|source| file_error("remove", reload_marker, source))
 }
 
-async fn shell(resource: &Resource, what: &'static str, line: &str) -> Result<(), DeliveryError> {
+async fn run_shell_command(
+    resource: &TemplateResource,
+    setting: &'static str,
+    line: &str,
+) -> Result<(), ResourceSyncError> {
     let dest = || resource.dest.clone();
-    match timeout(PATIENCE, Command::new("/bin/sh").args(["-c", line]).output()).await {
+    match timeout(COMMAND_TIMEOUT, HostCommand::new("/bin/sh").args(["-c", line]).output()).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(source)) => {
-            Err(DeliveryError::Command { dest: dest(), what, source: source.into() })
+            Err(ResourceSyncError::Command { dest: dest(), setting, source: source.into() })
         }
-        Err(_elapsed) => Err(DeliveryError::Late { dest: dest(), what }),
+        Err(_elapsed) => Err(ResourceSyncError::Timeout { dest: dest(), setting }),
     }
 }
 
-fn sync_folder(of: &Path) -> Result<(), DeliveryError> {
-    sync_dir(of).map_err(|source| file("sync the directory of", of, source))
+fn sync_parent_dir(path: &Path) -> Result<(), ResourceSyncError> {
+    sync_dir(path).map_err(|source| file_error("sync the directory of", path, source))
 }
 
-fn file(what: &'static str, path: &Path, source: io::Error) -> DeliveryError {
-    DeliveryError::File { what, path: path.to_owned(), source }
+fn file_error(action: &'static str, path: &Path, source: io::Error) -> ResourceSyncError {
+    ResourceSyncError::File { action, path: path.to_owned(), source }
 }

@@ -7,13 +7,15 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use lockkeeper_config::{self as config, ConfigErrors, Effective, Loaded, unused::unused};
-use lockkeeper_host::accounts::Credentials;
+use lockkeeper_config::{
+    self as config, ConfigErrors, EffectiveValue, LoadedConfig, unused::unused_key_warnings,
+};
+use lockkeeper_host::accounts::UnixCredentials;
 use lockkeeper_named_files as named_files;
 use serde_json::{Value, json};
 
 /// `--origin` comments are aligned after the longest line that has at most this many characters.
-const WIDEST: usize = 60;
+const MAX_ALIGNED_WIDTH: usize = 60;
 
 /// Check or show the configuration
 #[derive(Args, Clone, Debug)]
@@ -27,8 +29,8 @@ impl ConfigArgs {
     /// Returns whether this is a `config check` of the installed configuration, rather than of a
     /// single file.
     #[must_use]
-    pub(crate) const fn is_about_this_machine(&self) -> bool {
-        matches!(&self.command, ConfigCommand::Check(CheckArgs { file: None }))
+    pub(crate) const fn checks_installed_config(&self) -> bool {
+        matches!(&self.command, ConfigCommand::Check(ConfigCheckArgs { file: None }))
     }
 }
 
@@ -36,14 +38,14 @@ impl ConfigArgs {
 #[derive(Subcommand, Clone, Debug)]
 pub enum ConfigCommand {
     /// Validate the configuration, and print every error with its file, line and column
-    Check(CheckArgs),
+    Check(ConfigCheckArgs),
     /// Print every key with its effective value
-    Show(ShowArgs),
+    Show(ConfigShowArgs),
 }
 
 /// Arguments of `config check`.
 #[derive(Args, Clone, Debug)]
-pub struct CheckArgs {
+pub struct ConfigCheckArgs {
     /// Check only this file, on top of the built-in defaults, instead of this machine's
     /// configuration
     pub file: Option<PathBuf>,
@@ -51,7 +53,7 @@ pub struct CheckArgs {
 
 /// Arguments of `config show`.
 #[derive(Args, Clone, Debug)]
-pub struct ShowArgs {
+pub struct ConfigShowArgs {
     /// After each value, print the file and line that set it
     #[arg(long)]
     pub origin: bool,
@@ -64,7 +66,7 @@ pub struct ShowArgs {
 /// configuration errors to `err`.
 ///
 /// # Returns
-/// The exit code: 0, or [`config::EXIT_CODE`].
+/// The exit code: 0, or [`config::INVALID_CONFIG_EXIT_CODE`].
 pub fn run(
     args: &ConfigArgs,
     root: &Path,
@@ -80,53 +82,54 @@ pub fn run(
             // A single file is checked before it is installed, so the agent's access to files is
             // not tested.
             let agent = if args.file.is_none() && root == Path::new("/") {
-                Credentials::of_account(named_files::AGENT.user)
+                UnixCredentials::from_account(named_files::AGENT_SERVICE.user)
             } else {
                 None
             };
-            check(&loaded, agent.as_ref(), out, err)
+            print_check_result(&loaded, agent.as_ref(), out, err)
         }
         ConfigCommand::Show(args) => match config::load(root) {
-            Ok(loaded) if args.json => show_json(&loaded, out),
+            Ok(loaded) if args.json => print_settings_json(&loaded, out),
             Ok(loaded) => {
-                let code = show(args, &loaded.keys, out)?;
+                let code = print_settings(args, &loaded.keys, out)?;
                 // Warnings go to standard error, because scripts parse standard output.
-                in_vain(&loaded, err).map(|()| code)
+                print_overridden_settings(&loaded, err).map(|()| code)
             }
-            Err(errors) => complain(&errors, err),
+            Err(errors) => print_config_errors(&errors, err),
         },
     }
 }
 
 /// Prints the configuration errors, one per line, and their count. Returns the exit code.
-pub(super) fn complain(errors: &ConfigErrors, err: &mut dyn Write) -> io::Result<u8> {
+pub(super) fn print_config_errors(errors: &ConfigErrors, err: &mut dyn Write) -> io::Result<u8> {
     writeln!(err, "{errors}")?;
     match errors.0.len() {
         1 => writeln!(err, "1 error in the configuration")?,
         count => writeln!(err, "{count} errors in the configuration")?,
     }
-    Ok(config::EXIT_CODE)
+    Ok(config::INVALID_CONFIG_EXIT_CODE)
 }
 
-fn check(
-    loaded: &Result<Loaded, ConfigErrors>,
-    agent: Option<&Credentials>,
+fn print_check_result(
+    loaded: &Result<LoadedConfig, ConfigErrors>,
+    agent: Option<&UnixCredentials>,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
     let loaded = match loaded {
         Ok(loaded) => loaded,
-        Err(errors) => return complain(errors, err),
+        Err(errors) => return print_config_errors(errors, err),
     };
     for file in &loaded.files {
         writeln!(out, "{}: read", file.display())?;
     }
-    in_vain(loaded, out)?;
-    unused(loaded.settings.strategy, &loaded.keys).try_for_each(|line| writeln!(out, "{line}"))?;
+    print_overridden_settings(loaded, out)?;
+    unused_key_warnings(loaded.settings.strategy, &loaded.keys)
+        .try_for_each(|line| writeln!(out, "{line}"))?;
     match agent.map(|agent| named_files::agent_problems(loaded, agent)) {
         Some(Ok(problems)) if !problems.is_empty() => {
             writeln!(err, "{}", problems.join("\n"))?;
-            return Ok(config::EXIT_CODE);
+            return Ok(config::INVALID_CONFIG_EXIT_CODE);
         }
         Some(Err(_)) => writeln!(
             out,
@@ -143,26 +146,30 @@ fn check(
         "good: strategy {}, group {}, {}, {}",
         settings.strategy.name(),
         settings.lock.groups.join("+"),
-        count(settings.schedule.windows.len(), "window"),
-        count(settings.schedule.freezes.len(), "freeze"),
+        count_with_noun(settings.schedule.windows.len(), "window"),
+        count_with_noun(settings.schedule.freezes.len(), "freeze"),
     )?;
     Ok(0)
 }
 
 /// Prints the settings that have no effect because another file overrides them.
-fn in_vain(loaded: &Loaded, out: &mut dyn Write) -> io::Result<()> {
-    loaded.replaced.iter().try_for_each(|replaced| writeln!(out, "{replaced}"))
+fn print_overridden_settings(loaded: &LoadedConfig, out: &mut dyn Write) -> io::Result<()> {
+    loaded.overridden.iter().try_for_each(|replaced| writeln!(out, "{replaced}"))
 }
 
-fn count(number: usize, what: &str) -> String {
+fn count_with_noun(number: usize, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
-    format!("{number} {what}{plural}")
+    format!("{number} {noun}{plural}")
 }
 
-fn show(args: &ShowArgs, keys: &[Effective], out: &mut dyn Write) -> io::Result<u8> {
-    let lines: Vec<String> = keys.iter().map(line).collect();
+fn print_settings(
+    args: &ConfigShowArgs,
+    keys: &[EffectiveValue],
+    out: &mut dyn Write,
+) -> io::Result<u8> {
+    let lines: Vec<String> = keys.iter().map(format_setting).collect();
     let widths = lines.iter().map(|line| line.chars().count());
-    let width = widths.filter(|width| *width <= WIDEST).max().unwrap_or(0);
+    let width = widths.filter(|width| *width <= MAX_ALIGNED_WIDTH).max().unwrap_or(0);
     for (line, effective) in lines.iter().zip(keys) {
         if args.origin {
             writeln!(out, "{line:width$}  # {}", effective.origin)?;
@@ -173,7 +180,7 @@ fn show(args: &ShowArgs, keys: &[Effective], out: &mut dyn Write) -> io::Result<
     Ok(0)
 }
 
-fn line(effective: &Effective) -> String {
+fn format_setting(effective: &EffectiveValue) -> String {
     format!("{} = {}", effective.key, toml_value(&effective.value))
 }
 
@@ -189,23 +196,23 @@ fn toml_value(value: &Value) -> String {
     }
 }
 
-fn show_json(loaded: &Loaded, out: &mut dyn Write) -> io::Result<u8> {
+fn print_settings_json(loaded: &LoadedConfig, out: &mut dyn Write) -> io::Result<u8> {
     let keys: Vec<Value> = loaded.keys.iter().map(key_json).collect();
     let files: Vec<String> = loaded.files.iter().map(|file| file.display().to_string()).collect();
-    let shown = json!({ "schema": 1, "files": files, "keys": keys });
-    writeln!(out, "{shown:#}")?;
+    let document = json!({ "schema": 1, "files": files, "keys": keys });
+    writeln!(out, "{document:#}")?;
     Ok(0)
 }
 
-fn key_json(effective: &Effective) -> Value {
-    let mut shown = json!({
+fn key_json(effective: &EffectiveValue) -> Value {
+    let mut document = json!({
         "key": effective.key,
         "value": effective.value,
         "origin": effective.origin.to_string(),
     });
-    if let (Some(place), Value::Object(shown)) = (effective.origin.place(), &mut shown) {
-        shown.insert("file".to_owned(), json!(place.file.display().to_string()));
-        shown.insert("line".to_owned(), json!(place.line));
+    if let (Some(place), Value::Object(document)) = (effective.origin.location(), &mut document) {
+        document.insert("file".to_owned(), json!(place.file.display().to_string()));
+        document.insert("line".to_owned(), json!(place.line));
     }
-    shown
+    document
 }

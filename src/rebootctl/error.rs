@@ -10,13 +10,13 @@
 //! | 5 | the lock store cannot be reached, or the server is not a lock store |
 //! | 6 | `doctor` found a problem that needs attention |
 
-use lockkeeper_api::error::reply;
+use lockkeeper_api::error::parse_error_reply;
 use lockkeeper_config::ConfigErrors;
 use lockkeeper_core::{error::chain, text::one_line};
 use lockkeeper_lock::StoreError;
 
 /// Exit code of `doctor` when it finds a problem that needs attention.
-pub(crate) const TROUBLE: u8 = 6;
+pub(crate) const EXIT_TROUBLE: u8 = 6;
 
 /// Why a `rebootctl` command failed. The variant determines the exit code.
 #[derive(Debug, thiserror::Error)]
@@ -40,14 +40,14 @@ pub enum CliError {
 
 impl CliError {
     /// Converts an error and its chain of causes into a failure with one message for the user.
-    pub(crate) fn failed(error: &(dyn std::error::Error + 'static)) -> Self {
+    pub(crate) fn from_error(error: &(dyn std::error::Error + 'static)) -> Self {
         Self::Failed(chain(error))
     }
 
     /// Appends `note` to the error message, in parentheses.
     #[must_use]
-    pub fn but(self, also: &str) -> Self {
-        self.map_text(|text| format!("{text} ({also})"))
+    pub fn with_note(self, note: &str) -> Self {
+        self.map_text(|text| format!("{text} ({note})"))
     }
 
     /// Collapses the error message to one line, for messages that quote text from the lock store.
@@ -102,7 +102,7 @@ impl From<StoreError> for CliError {
 
 impl From<zbus::Error> for CliError {
     fn from(error: zbus::Error) -> Self {
-        let Some((name, text)) = reply(&error) else {
+        let Some((name, text)) = parse_error_reply(&error) else {
             return Self::Agent(chain(&error));
         };
         match name.as_str() {
@@ -121,7 +121,9 @@ impl From<zbus::Error> for CliError {
 
 impl From<serde_json::Error> for CliError {
     fn from(error: serde_json::Error) -> Self {
-        Self::Failed(format!("cannot parse the agent's response (is it a different version?): {error}"))
+        Self::Failed(format!(
+            "cannot parse the agent's response (is it a different version?): {error}"
+        ))
     }
 }
 
@@ -131,20 +133,20 @@ mod tests {
 
     use super::*;
 
-    fn code(error: fdo::Error) -> u8 {
+    fn exit_code_for(error: fdo::Error) -> u8 {
         CliError::from(zbus::Error::FDO(Box::new(error))).exit_code()
     }
 
     #[test]
-    fn what_the_agent_answers_has_the_documented_exit_code() {
-        assert_eq!(code(fdo::Error::Failed("strategy is \"off\"".into())), 1);
-        assert_eq!(code(fdo::Error::AccessDenied("bus policy".into())), 1);
-        assert_eq!(code(fdo::Error::ServiceUnknown("org.lockkeeper1".into())), 4);
-        assert_eq!(code(fdo::Error::IOError("etcd: connection refused".into())), 5);
+    fn dbus_errors_map_to_the_documented_exit_codes() {
+        assert_eq!(exit_code_for(fdo::Error::Failed("strategy is \"off\"".into())), 1);
+        assert_eq!(exit_code_for(fdo::Error::AccessDenied("bus policy".into())), 1);
+        assert_eq!(exit_code_for(fdo::Error::ServiceUnknown("org.lockkeeper1".into())), 4);
+        assert_eq!(exit_code_for(fdo::Error::IOError("etcd: connection refused".into())), 5);
     }
 
     #[test]
-    fn a_refusal_is_told_in_the_agents_words_alone() {
+    fn refusal_shows_only_the_agents_message() {
         let error = zbus::Error::FDO(Box::new(fdo::Error::Failed("strategy is \"off\"".into())));
         assert_eq!(CliError::from(error).to_string(), "strategy is \"off\"");
     }

@@ -5,38 +5,42 @@ use std::fmt::Write as _;
 
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_core::{
-    fleet::{forecast::Forecast, overview::Machine},
-    text::{TimeStyle, ago, line, time},
+    fleet::{forecast::Forecast, overview::FleetMachine},
+    text::{TimeStyle, ago, time, truncated_line},
 };
 
-use super::render::table;
+use super::render::format_table;
 
 /// Formats the table that `rebootctl nodes` prints.
 #[must_use]
-pub fn nodes(machines: &[(&String, &Machine)]) -> String {
+pub fn format_nodes(machines: &[(&String, &FleetMachine)]) -> String {
     let rows = machines.iter().map(|(id, machine)| {
         let record = &machine.record;
-        [*id, &record.name, &record.service, &record.phase, &machine.sentence()]
-            .map(|text| cell(text))
+        [*id, &record.name, &record.service, &record.phase, &machine.status_line()]
+            .map(|text| format_cell(text))
     });
-    table(["MACHINE ID", "NODE", "SERVICE", "PHASE", "WHY"], rows)
+    format_table(["MACHINE ID", "NODE", "SERVICE", "PHASE", "WHY"], rows)
 }
 
 /// Formats the table that `rebootctl nodes --long` prints.
 #[must_use]
-pub fn long(machines: &[(&String, &Machine)], now: Timestamp) -> String {
+pub fn format_nodes_long(machines: &[(&String, &FleetMachine)], now: Timestamp) -> String {
     let rows = machines.iter().map(|(_, machine)| {
-        let known = machine.report().map(|report| {
+        let report_cells = machine.report().map(|report| {
             [
                 report.staged.to_string(),
                 report.kept_back.to_string(),
                 if report.reboot.is_empty() { "" } else { "pending" }.to_owned(),
                 report.last_check.map_or("never".to_owned(), |at| ago(at, now)),
-                report.wanted.as_ref().map(|wanted| ago(wanted.since, now)).unwrap_or_default(),
+                report
+                    .pending_work
+                    .as_ref()
+                    .map(|wanted| ago(wanted.since, now))
+                    .unwrap_or_default(),
             ]
         });
         let [staged, kept, reboot, checked, wanted] =
-            known.unwrap_or_else(|| ["?"; 5].map(str::to_owned));
+            report_cells.unwrap_or_else(|| ["?"; 5].map(str::to_owned));
         let (name, groups) = (machine.record.name.as_str(), machine.groups().join("+"));
         [
             name,
@@ -47,11 +51,11 @@ pub fn long(machines: &[(&String, &Machine)], now: Timestamp) -> String {
             &reboot,
             &checked,
             &wanted,
-            &machine.sentence(),
+            &machine.status_line(),
         ]
-        .map(cell)
+        .map(format_cell)
     });
-    table(
+    format_table(
         ["NODE", "GROUP", "VERDICT", "STAGED", "KEPT BACK", "REBOOT", "CHECKED", "WANTED", "WHY"],
         rows,
     )
@@ -59,22 +63,24 @@ pub fn long(machines: &[(&String, &Machine)], now: Timestamp) -> String {
 
 /// Formats the output of `rebootctl forecast`.
 #[must_use]
-pub fn forecast(forecast: &Forecast, zone: &TimeZone) -> String {
+pub fn format_forecast(forecast: &Forecast, zone: &TimeZone) -> String {
     let mut text = format!("{}\n\n", forecast.summary());
     if !forecast.outages.is_empty() {
         let rows = forecast.outages.iter().map(|outage| {
             let from = time(outage.from, zone, TimeStyle::Date);
             let from = if outage.begun { "under way" } else { &from };
-            [from, &outage.length(), &outage.name, &outage.groups.join("+"), &outage.what].map(cell)
+            [from, &outage.duration_text(), &outage.name, &outage.groups.join("+"), &outage.subject]
+                .map(format_cell)
         });
-        let _ = writeln!(text, "{}", table(["AT ABOUT", "FOR", "NODE", "GROUP", "WHAT"], rows));
+        let _ =
+            writeln!(text, "{}", format_table(["AT ABOUT", "FOR", "NODE", "GROUP", "WHAT"], rows));
     }
-    for sentence in forecast.doubts() {
+    for sentence in forecast.unpredictable_reasons() {
         let _ = writeln!(text, "{sentence}");
     }
     text + forecast.rests_on + "\n"
 }
 
-fn cell(text: &str) -> String {
-    if text.is_empty() { "-".to_owned() } else { line(text, 4096) }
+fn format_cell(text: &str) -> String {
+    if text.is_empty() { "-".to_owned() } else { truncated_line(text, 4096) }
 }

@@ -5,23 +5,23 @@ use std::time::Duration;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use lockkeeper_config::duration;
 use lockkeeper_core::{
-    cycle::verdict::Word,
+    cycle::verdict::VerdictCode,
     fleet::{
-        overview::{NOT_HEARD, UNKNOWN},
-        select::Sort,
+        overview::{NOT_REPORTING, UNKNOWN_VERDICT},
+        select::SortOrder,
     },
 };
 
 /// Options that filter, sort and format the list of `nodes`.
 #[derive(Debug, clap::Args)]
-pub struct Listing {
+pub struct NodeListArgs {
     /// List only machines with this verdict: a code from `explain`, "not-heard" for machines that
     /// are not reporting, or "unknown" for old agents.
     #[arg(long, value_name = "CODE", value_parser = parse_verdict_code)]
     pub verdict: Option<String>,
     /// Sort by name, verdict, group, staged (most first), checked (oldest first) or waiting (longest first).
     #[arg(long, value_name = "KEY", default_value = "name")]
-    pub sort: Sort,
+    pub sort: SortOrder,
     /// Show groups, verdict, staged and kept-back packages, pending reboot and last check.
     #[arg(long, short)]
     pub long: bool,
@@ -32,7 +32,8 @@ pub struct Listing {
 }
 
 fn parse_verdict_code(code: &str) -> Result<String, String> {
-    let codes = Word::ALL.iter().map(|word| word.code()).chain([NOT_HEARD, UNKNOWN]);
+    let codes =
+        VerdictCode::ALL.iter().map(|word| word.code()).chain([NOT_REPORTING, UNKNOWN_VERDICT]);
     match codes.min_by_key(|known| strsim::levenshtein(known, code)).unwrap_or_default() {
         known if known == code => Ok(code.to_owned()),
         nearest => Err(format!("no such verdict; did you mean \"{nearest}\"?")),
@@ -41,7 +42,7 @@ fn parse_verdict_code(code: &str) -> Result<String, String> {
 
 /// The end of a forecast, as given with `--until`.
 #[derive(Clone, Copy, Debug)]
-pub enum Until {
+pub enum ForecastEnd {
     /// A duration, counted from now.
     After(Duration),
     /// A timestamp with a UTC offset.
@@ -50,7 +51,7 @@ pub enum Until {
     Local(DateTime),
 }
 
-impl std::str::FromStr for Until {
+impl std::str::FromStr for ForecastEnd {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -67,11 +68,11 @@ impl std::str::FromStr for Until {
     }
 }
 
-impl Until {
+impl ForecastEnd {
     /// Returns the end of the forecast as a timestamp, or `None` if it is in the past or out of
     /// range.
     #[must_use]
-    pub fn instant(self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+    pub fn resolve(self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let at = match self {
             Self::After(time) => now.checked_add(time).ok(),
             Self::At(at) => Some(at),

@@ -8,7 +8,7 @@ use crate::args::Args;
 
 /// The headings of `--help` with their commands, everyday commands first. Every visible command
 /// must be listed.
-const GROUPS: [(&str, &[&str]); 7] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Everyday commands", &["status", "explain", "check", "plan", "apply", "reboot", "cancel"]),
     ("Recovery commands", &["doctor", "rollback", "accept", "allow"]),
     ("Fleet commands", &["nodes", "forecast", "queue", "history", "halt", "resume"]),
@@ -23,15 +23,16 @@ const GROUPS: [(&str, &[&str]); 7] = [
 pub fn parse_args() -> Args {
     // Rendering the grouped help is slow, so do it only after parsing has stopped with help or an
     // error.
-    Args::try_parse()
-        .unwrap_or_else(|error| grouped().try_get_matches().err().unwrap_or(error).exit())
+    Args::try_parse().unwrap_or_else(|error| {
+        command_with_grouped_help().try_get_matches().err().unwrap_or(error).exit()
+    })
 }
 
-fn grouped() -> Command {
+fn command_with_grouped_help() -> Command {
     let mut all = Args::command();
     all.build();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
-    for (heading, names) in GROUPS {
+    for (heading, names) in COMMAND_GROUPS {
         let commands = names.iter().filter_map(|name| all.find_subcommand(name)).enumerate();
         let mut group = Command::new("group")
             .subcommands(commands.map(|(place, command)| command.clone().display_order(place)))
@@ -52,12 +53,12 @@ mod tests {
 
     #[test]
     fn the_help_lists_each_visible_command_once_in_its_group() {
-        let mut command = grouped();
+        let mut command = command_with_grouped_help();
         let help = command.render_help().to_string();
         let entries = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
         let mut listed: Vec<&str> =
             entries.filter(|word| word.starts_with(char::is_alphabetic)).collect();
-        assert_eq!(listed, GROUPS.map(|(_, names)| names).concat(), "{help}");
+        assert_eq!(listed, COMMAND_GROUPS.map(|(_, names)| names).concat(), "{help}");
 
         let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
         let mut visible: Vec<&str> = visible.map(Command::get_name).collect();

@@ -4,19 +4,19 @@
 use std::{fmt::Write as _, io::Write, path::PathBuf};
 
 use clap::{Args, Subcommand};
-use lockkeeper_core::images::{Name, Report, Shown, SlotState};
-use lockkeeper_host::command::{Command, last_lines};
+use lockkeeper_core::images::{ImageSlotStatus, ImageSlotsReport, SlotName, SlotState};
+use lockkeeper_host::command::{HostCommand, last_lines};
 
 use super::error::CliError;
 
-const PROGRAM: &str = "/usr/libexec/lockkeeper/lockkeeper-executor";
+const EXECUTOR_PATH: &str = "/usr/libexec/lockkeeper/lockkeeper-executor";
 
 /// Arguments of `slots`.
 #[derive(Debug, Args)]
 pub struct SlotsArgs {
     /// The `slots` subcommand to run (default: list the image slots).
     #[command(subcommand)]
-    pub verb: Option<Verb>,
+    pub verb: Option<SlotsCommand>,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
@@ -24,7 +24,7 @@ pub struct SlotsArgs {
 
 /// The subcommands of `rebootctl slots`.
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum SlotsCommand {
     /// Prepare this machine for image slots. Without --yes, only show whether that is possible and
     /// what would change.
     Adopt {
@@ -49,7 +49,7 @@ pub enum Verb {
     Try {
         /// Image slot `a` or `b` (default: the staged slot).
         #[arg(value_parser = parse_slot_name)]
-        slot: Option<Name>,
+        slot: Option<SlotName>,
         /// Accept an image slot that has failed before.
         #[arg(long)]
         again: bool,
@@ -59,7 +59,7 @@ pub enum Verb {
     Offer {
         /// Image slot `a` or `b` (default: the staged slot).
         #[arg(value_parser = parse_slot_name)]
-        slot: Option<Name>,
+        slot: Option<SlotName>,
         /// Withdraw the offer.
         #[arg(long, conflicts_with = "slot")]
         withdraw: bool,
@@ -70,64 +70,65 @@ pub enum Verb {
     Leave,
 }
 
-fn parse_slot_name(text: &str) -> Result<Name, String> {
-    Name::parse(text).ok_or_else(|| "the image slot must be a or b".to_owned())
+fn parse_slot_name(text: &str) -> Result<SlotName, String> {
+    SlotName::parse(text).ok_or_else(|| "the image slot must be a or b".to_owned())
 }
 
 /// Runs a `slots` subcommand in the executor, and prints its output to `out`.
 pub async fn run(args: &SlotsArgs, out: &mut impl Write) -> Result<u8, CliError> {
     let Some(verb) = &args.verb else {
-        let text = ask(&["list"]).await?;
+        let text = run_executor(&["list"]).await?;
         if args.json {
             out.write_all(text.as_bytes())?;
         } else {
-            out.write_all(render(&serde_json::from_str(&text)?).as_bytes())?;
+            out.write_all(format_slots(&serde_json::from_str(&text)?).as_bytes())?;
         }
         return Ok(0);
     };
     let file;
-    let again = |again: bool| again.then_some("--again");
-    let words: Vec<&str> = match verb {
-        Verb::Adopt { yes: false } => vec!["plan"],
-        Verb::Adopt { yes: true } => vec!["adopt"],
-        Verb::Abandon => vec!["abandon"],
-        Verb::Stage { file: given, sha256, again: whether } => {
+    let again_flag = |again: bool| again.then_some("--again");
+    let executor_args: Vec<&str> = match verb {
+        SlotsCommand::Adopt { yes: false } => vec!["plan"],
+        SlotsCommand::Adopt { yes: true } => vec!["adopt"],
+        SlotsCommand::Abandon => vec!["abandon"],
+        SlotsCommand::Stage { file: given, sha256, again: retry } => {
             file = std::path::absolute(given)?.to_string_lossy().into_owned();
-            ["stage", &file, sha256].into_iter().chain(again(*whether)).collect()
+            ["stage", &file, sha256].into_iter().chain(again_flag(*retry)).collect()
         }
-        Verb::Try { slot, again: whether } => {
-            let slot = slot.map(Name::word);
-            ["try"].into_iter().chain(slot).chain(again(*whether)).collect()
+        SlotsCommand::Try { slot, again: retry } => {
+            let slot = slot.map(SlotName::as_str);
+            ["try"].into_iter().chain(slot).chain(again_flag(*retry)).collect()
         }
-        Verb::Offer { withdraw: true, .. } => vec!["withdraw"],
-        Verb::Offer { slot, withdraw: false } => {
-            ["offer"].into_iter().chain(slot.map(Name::word)).collect()
+        SlotsCommand::Offer { withdraw: true, .. } => vec!["withdraw"],
+        SlotsCommand::Offer { slot, withdraw: false } => {
+            ["offer"].into_iter().chain(slot.map(SlotName::as_str)).collect()
         }
-        Verb::Confirm => vec!["confirm"],
-        Verb::Leave => vec!["leave"],
+        SlotsCommand::Confirm => vec!["confirm"],
+        SlotsCommand::Leave => vec!["leave"],
     };
-    out.write_all(ask(&words).await?.as_bytes())?;
+    out.write_all(run_executor(&executor_args).await?.as_bytes())?;
     Ok(0)
 }
 
-async fn ask(words: &[&str]) -> Result<String, CliError> {
-    let done = Command::new(PROGRAM).arg("slots").args(words).finish().await;
-    let done = done.map_err(|error| CliError::Failed(error.to_string()))?;
-    if done.status.success() {
-        Ok(done.stdout)
+async fn run_executor(executor_args: &[&str]) -> Result<String, CliError> {
+    let output =
+        HostCommand::new(EXECUTOR_PATH).arg("slots").args(executor_args).run_unchecked().await;
+    let output = output.map_err(|error| CliError::Failed(error.to_string()))?;
+    if output.status.success() {
+        Ok(output.stdout)
     } else {
-        Err(CliError::Failed(last_lines(done.said(), 5)))
+        Err(CliError::Failed(last_lines(output.error_output(), 5)))
     }
 }
 
-fn render(report: &Report) -> String {
-    let name = |slot: Option<Name>| {
+fn format_slots(report: &ImageSlotsReport) -> String {
+    let name = |slot: Option<SlotName>| {
         slot.map_or("its own system".to_owned(), |slot| format!("slot {slot}"))
     };
     let mut text =
         format!("runs {}; the default is {}\n", name(report.running), name(report.default));
-    for Shown { name, standing, tries_left, record } in &report.slots {
-        let _ = write!(text, "{name}  {}", standing.word());
+    for ImageSlotStatus { name, state: standing, tries_left, record } in &report.slots {
+        let _ = write!(text, "{name}  {}", standing.name());
         if let Some(record) = record {
             let short = record.image.get(..12).unwrap_or(&record.image);
             let _ = write!(
@@ -152,16 +153,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_slot_says_why() {
-        let shown =
-            |name, standing: SlotState| Shown { name, tries_left: 0, standing, record: None };
+    fn bad_slot_is_listed_with_its_reason() {
+        let shown = |name, standing: SlotState| ImageSlotStatus {
+            name,
+            tries_left: 0,
+            state: standing,
+            record: None,
+        };
         let slots = vec![
-            shown(Name::A, SlotState::Bad("a panic".into())),
-            shown(Name::B, SlotState::Empty),
+            shown(SlotName::A, SlotState::Bad("a panic".into())),
+            shown(SlotName::B, SlotState::Empty),
         ];
-        let report =
-            Report { running: None, default: Some(Name::B), offered: Some(Name::B), slots };
+        let report = ImageSlotsReport {
+            running: None,
+            default: Some(SlotName::B),
+            offered: Some(SlotName::B),
+            slots,
+        };
         let expected = "runs its own system; the default is slot b\na  bad\n   a panic\nb  empty  offered to the update cycle\n";
-        assert_eq!(render(&report), expected);
+        assert_eq!(format_slots(&report), expected);
     }
 }

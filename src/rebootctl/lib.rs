@@ -25,7 +25,7 @@ pub mod windows;
 pub use args::Args;
 pub use error::CliError;
 pub use help::parse_args;
-pub use output::for_people;
+pub use output::format_for_terminal;
 
 /// Runs one command and returns its exit code.
 ///

@@ -1,14 +1,16 @@
 //! Detects other programs that update this machine automatically (unattended-upgrades, cron-apt,
-//! `PackageKit` and snapd), so that `rebootctl doctor` can warn about them.
+//! `PackageKitActivity` and snapd), so that `rebootctl doctor` can warn about them.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::doctor::{CronApt, Neighbours, PackageKit, Unattended};
+use lockkeeper_core::doctor::{
+    CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity,
+};
 use lockkeeper_host::command::CommandError;
-use lockkeeper_systemd::files::starts;
+use lockkeeper_systemd::unit_files::may_start;
 
 use super::migrate::unattended;
 
@@ -17,58 +19,61 @@ use super::migrate::unattended;
 ///
 /// # Errors
 /// Fails if apt's configuration cannot be read.
-pub async fn look(root: &Path, apt_config: Option<&Path>) -> Result<Neighbours, CommandError> {
-    let snapd = root.join("usr/lib/snapd/snapd").exists() && starts(root, "snapd.service");
-    Ok(Neighbours {
-        unattended_upgrades: unattended_upgrades(root, apt_config).await?,
+pub async fn detect_other_updaters(
+    root: &Path,
+    apt_config: Option<&Path>,
+) -> Result<OtherUpdaters, CommandError> {
+    let snapd = root.join("usr/lib/snapd/snapd").exists() && may_start(root, "snapd.service");
+    Ok(OtherUpdaters {
+        unattended_upgrades: unattended_upgrades_activity(root, apt_config).await?,
         switched_over: unattended::is_switched_over(root),
-        cron_apt: cron_apt(root),
-        package_kit: package_kit(root),
+        cron_apt: cron_apt_activity(root),
+        package_kit: package_kit_activity(root),
         snaps: snapd && has_snaps(root),
     })
 }
 
-async fn unattended_upgrades(
+async fn unattended_upgrades_activity(
     root: &Path,
     apt_config: Option<&Path>,
-) -> Result<Unattended, CommandError> {
-    let installed = unattended::installed(root);
+) -> Result<UnattendedUpgradesActivity, CommandError> {
+    let installed = unattended::detect_installation(root);
     if !installed.program {
-        return Ok(Unattended::Nothing);
+        return Ok(UnattendedUpgradesActivity::Inactive);
     }
-    Ok(unattended::read(apt_config).await?.does(installed))
+    Ok(unattended::read_apt_options(apt_config).await?.unattended_activity(installed))
 }
 
-fn cron_apt(root: &Path) -> CronApt {
+fn cron_apt_activity(root: &Path) -> CronAptActivity {
     if !root.join("usr/sbin/cron-apt").exists() {
-        return CronApt::Nothing;
+        return CronAptActivity::Inactive;
     }
     let actions = fs::read_dir(root.join("etc/cron-apt/action.d")).into_iter().flatten();
     let text = |entry: fs::DirEntry| fs::read_to_string(entry.path()).ok();
     let texts: Vec<String> = actions.filter_map(|entry| text(entry.ok()?)).collect();
-    CronApt::of(&texts.join("\n"))
+    CronAptActivity::from_actions(&texts.join("\n"))
 }
 
-/// `PackageKit` installs an update at the next boot if both the `system-update` link and its own
+/// `PackageKitActivity` installs an update at the next boot if both the `system-update` link and its own
 /// action file exist; see systemd.offline-updates(7).
-fn package_kit(root: &Path) -> PackageKit {
-    let there = |path: &str| fs::symlink_metadata(root.join(path)).is_ok();
+fn package_kit_activity(root: &Path) -> PackageKitActivity {
+    let exists = |path: &str| fs::symlink_metadata(root.join(path)).is_ok();
     let programs = ["usr/libexec/pk-offline-update", "usr/lib/packagekit/pk-offline-update"];
-    if !programs.into_iter().any(there) || !starts(root, "packagekit-offline-update.service") {
-        return PackageKit::Nothing;
+    if !programs.into_iter().any(exists) || !may_start(root, "packagekit-offline-update.service") {
+        return PackageKitActivity::Inactive;
     }
-    let led = there("system-update") || there("etc/system-update");
-    let asked = led && there("var/lib/PackageKit/offline-update-action");
-    if asked { PackageKit::Waits } else { PackageKit::Idle }
+    let boots_into_update = exists("system-update") || exists("etc/system-update");
+    let is_requested = boots_into_update && exists("var/lib/PackageKit/offline-update-action");
+    if is_requested { PackageKitActivity::UpdatePending } else { PackageKitActivity::Idle }
 }
 
 /// Returns whether any snaps are installed, apart from those that snapd itself needs.
 fn has_snaps(root: &Path) -> bool {
     let files = fs::read_dir(root.join("var/lib/snapd/snaps")).into_iter().flatten();
     let mut names = files.filter_map(|entry| Some(PathBuf::from(entry.ok()?.file_name())));
-    let own = |name: &Path| {
+    let is_base_snap = |name: &Path| {
         let name = name.to_string_lossy();
         ["snapd_", "core", "bare_"].iter().any(|start| name.starts_with(start))
     };
-    names.any(|name| name.extension().is_some_and(|end| end == "snap") && !own(&name))
+    names.any(|name| name.extension().is_some_and(|end| end == "snap") && !is_base_snap(&name))
 }

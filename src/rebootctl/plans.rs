@@ -5,28 +5,28 @@ use std::fmt::Write;
 
 use jiff::Timestamp;
 use lockkeeper_api::{
-    agent::{StatusDoc, SupplyDoc},
+    agent::{PreparationDoc, StatusDoc},
     executor::{Changelog, PackageDetails, PlanDetails},
 };
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
-    cycle::verdict::Word,
+    cycle::verdict::VerdictCode,
     packages::{
-        choice::{KeptBack, kernel_left_out},
+        choice::{self, KeptBack},
         plan::{PackageChange, Plan, SystemImage},
     },
-    text::{Replacement, printable},
+    text::{Replacement, sanitize},
 };
 use lockkeeper_host::os_release;
 
-use super::render::{line, table};
+use super::render::{format_table, format_verdict};
 
 /// Returns the message that `plan` prints if no check for updates has succeeded yet, so the
 /// available updates are unknown.
 #[must_use]
-pub(crate) fn not_looked(status: &StatusDoc) -> Option<&'static str> {
+pub(crate) fn unchecked_message(status: &StatusDoc) -> Option<&'static str> {
     let known = status.last_check.is_some() || status.staged.is_some();
-    let begun = !status.verdict.is(Word::NotChecked);
+    let begun = !status.verdict.has_code(VerdictCode::NotChecked);
     match (known, begun) {
         (true, _) => None,
         (false, false) => Some("no check for updates has run yet: run `rebootctl check`\n"),
@@ -38,81 +38,88 @@ pub(crate) fn not_looked(status: &StatusDoc) -> Option<&'static str> {
 
 /// Formats the output of `check` and `plan`: the staged update, the kept-back packages, and notes.
 #[must_use]
-pub fn supply(doc: &SupplyDoc, now: Timestamp) -> String {
+pub fn format_preparation(doc: &PreparationDoc, now: Timestamp) -> String {
     let mut text = match (&doc.staged, &doc.problem) {
-        (Some(plan), _) => self::plan(plan, doc.details.as_ref()),
+        (Some(plan), _) => self::format_plan(plan, doc.details.as_ref()),
         (None, None) => "nothing to install\n".to_owned(),
         (None, Some(_)) => String::new(),
     };
-    text.push_str(&kept_back(&doc.kept_back));
+    text.push_str(&format_kept_back(&doc.kept_back));
     for also in &doc.also {
-        let _ = writeln!(text, "note: {}: {}", also.code, line(also, now));
+        let _ = writeln!(text, "note: {}: {}", also.code, format_verdict(also, now));
     }
     text
 }
 
-fn plan(plan: &Plan, details: Option<&PlanDetails>) -> String {
+fn format_plan(plan: &Plan, details: Option<&PlanDetails>) -> String {
     if let Some(image) = &plan.image {
-        return self::image(plan, image, details);
+        return self::format_image_plan(plan, image, details);
     }
     let rows = plan.packages.iter().map(|p| {
         let installed = p.from.as_deref().unwrap_or("-");
-        let why = why(p, details);
-        [p.name.as_str(), installed, &p.to, &why, &size(p.size), &p.origin].map(str::to_owned)
+        let why = inclusion_reason(p, details);
+        [p.name.as_str(), installed, &p.to, &why, &format_size(p.size), &p.origin]
+            .map(str::to_owned)
     });
-    let mut text = table(["PACKAGE", "INSTALLED", "STAGED", "WHY", "SIZE", "ORIGIN"], rows);
-    let (id, count, bytes) = (plan.id.short(), plan.packages.len(), size(plan.download_bytes()));
+    let mut text = format_table(["PACKAGE", "INSTALLED", "STAGED", "WHY", "SIZE", "ORIGIN"], rows);
+    let (id, count, bytes) =
+        (plan.id.short(), plan.packages.len(), format_size(plan.download_bytes()));
     let release = details.and_then(|details| details.release.as_ref());
-    let of = release.map(|version| format!(" of release {version}")).unwrap_or_default();
-    let _ = writeln!(text, "\nstaged {id}{of}: {count} package(s), {bytes}");
-    for going in &plan.removes {
-        let _ = writeln!(text, "{going} will be removed by this update");
+    let release_suffix =
+        release.map(|version| format!(" of release {version}")).unwrap_or_default();
+    let _ = writeln!(text, "\nstaged {id}{release_suffix}: {count} package(s), {bytes}");
+    for removed in &plan.removes {
+        let _ = writeln!(text, "{removed} will be removed by this update");
     }
-    let reboot = plan.reboot_expected();
+    let reboot = plan.packages_needing_reboot();
     if !reboot.is_empty() {
         let _ = writeln!(text, "a reboot is expected because of {}", reboot.join(", "));
     }
-    for missing in details.iter().flat_map(|details| &details.without_way_back) {
+    for missing in details.iter().flat_map(|details| &details.without_rollback) {
         let _ = writeln!(text, "cannot roll back {missing}");
     }
     let old_kernels = details.map_or(&[][..], |details| &details.old_kernels);
     if !old_kernels.is_empty() {
         let old = old_kernels.join(", ");
-        let _ = writeln!(text, "old kernels will be removed once this node is healthy after the update: {old}");
+        let _ = writeln!(
+            text,
+            "old kernels will be removed once this node is healthy after the update: {old}"
+        );
     }
     text
 }
 
 /// Formats a staged system image: `staged 0123456789ab: image 2026.11.3 (4567890abcde), 1.2 GB, in
 /// slot b; …`
-fn image(plan: &Plan, image: &SystemImage, details: Option<&PlanDetails>) -> String {
+fn format_image_plan(plan: &Plan, image: &SystemImage, details: Option<&PlanDetails>) -> String {
     let release = details.and_then(|details| details.release.as_ref());
-    let of = release.map(|version| format!(" of release {version}")).unwrap_or_default();
+    let release_suffix =
+        release.map(|version| format!(" of release {version}")).unwrap_or_default();
     let slot = details.and_then(|details| details.slot);
     let slot = slot.map(|slot| format!(", in slot {slot}")).unwrap_or_default();
-    let (id, what, size) = (plan.id.short(), plan.in_short(), size(image.size));
+    let (id, summary, size) = (plan.id.short(), plan.summary(), format_size(image.size));
     let digest = image.sha256.get(..12).unwrap_or(&image.sha256);
     format!(
-        "staged {id}{of}: {what} ({digest}), {size}{slot}; the next update cycle boots it on trial\n"
+        "staged {id}{release_suffix}: {summary} ({digest}), {size}{slot}; the next update cycle boots it on trial\n"
     )
 }
 
 /// Returns why a package is in the plan, for the WHY column: `security`, `update` or `needed by
 /// web`.
-fn why(package: &PackageChange, details: Option<&PlanDetails>) -> String {
-    let same =
+fn inclusion_reason(package: &PackageChange, details: Option<&PlanDetails>) -> String {
+    let is_same_package =
         |known: &&PackageDetails| (&known.name, &known.arch) == (&package.name, &package.arch);
-    let word = package.why().word();
-    match details.and_then(|details| details.packages.iter().find(same)) {
+    let reason = package.inclusion_reason().name();
+    match details.and_then(|details| details.packages.iter().find(is_same_package)) {
         Some(known) if !known.needed_by.is_empty() => {
-            format!("{word} by {}", known.needed_by.join(", "))
+            format!("{reason} by {}", known.needed_by.join(", "))
         }
-        _ => word.to_owned(),
+        _ => reason.to_owned(),
     }
 }
 
 /// Formats a byte count in decimal units, with at most three significant digits: `1.5 MB`.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["B", "kB", "MB", "GB"];
     let (mut value, mut unit) = (bytes, 0);
     let mut tenths = 0;
@@ -127,7 +134,7 @@ fn size(bytes: u64) -> String {
     }
 }
 
-fn kept_back(kept: &[KeptBack]) -> String {
+fn format_kept_back(kept: &[KeptBack]) -> String {
     if kept.is_empty() {
         return String::new();
     }
@@ -135,35 +142,38 @@ fn kept_back(kept: &[KeptBack]) -> String {
         let installed = p.installed.as_deref().unwrap_or("(new)");
         [p.name.as_str(), installed, &p.version, &p.why.text].map(str::to_owned)
     });
-    let table = table(["KEPT BACK", "INSTALLED", "AVAILABLE", "WHY"], rows);
+    let table = format_table(["KEPT BACK", "INSTALLED", "AVAILABLE", "WHY"], rows);
     format!("\n{table}")
 }
 
 /// Formats the output of `plan --changelog`.
 #[must_use]
-pub fn changelogs(found: &[Changelog]) -> String {
-    let one = |changelog: &Changelog| match &changelog.text {
+pub fn format_changelogs(found: &[Changelog]) -> String {
+    let format_entry = |changelog: &Changelog| match &changelog.text {
         Some(text) => {
             let urgency = changelog.urgency.as_deref().unwrap_or("unknown");
-            let text = printable(text, Replacement::Mark, &['\n', '\t']);
+            let text = sanitize(text, Replacement::Mark, &['\n', '\t']);
             format!("== {} (urgency {urgency})\n\n{text}\n", changelog.name)
         }
-        None => format!("== {}\n\nno changelog was found in the package or its archive\n", changelog.name),
+        None => format!(
+            "== {}\n\nno changelog was found in the package or its archive\n",
+            changelog.name
+        ),
     };
-    found.iter().map(one).collect::<Vec<_>>().join("\n")
+    found.iter().map(format_entry).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns a warning if kernel updates are kept back because `packages.origins` does not include
 /// the kernel's archive.
-pub(crate) fn kernel(status: &StatusDoc, settings: &Settings) -> Option<String> {
+pub(crate) fn excluded_kernel_warning(status: &StatusDoc, settings: &Settings) -> Option<String> {
     let origins = &settings.packages.origins;
-    let texts = origins.texts(&os_release::this_distribution()).ok()??;
-    kernel_left_out(&status.kept_back, texts)
+    let texts = origins.pattern_strings(&os_release::running_distribution()).ok()??;
+    choice::excluded_kernel_warning(&status.kept_back, texts)
 }
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_api::executor::Back;
+    use lockkeeper_api::executor::PackageRollback;
     use lockkeeper_core::packages::plan::testing;
 
     use super::*;
@@ -177,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_says_who_needs_what_is_new_and_what_cannot_be_gone_back_from() {
+    fn plan_shows_dependents_of_new_packages_and_missing_rollbacks() {
         let plan = Plan::new(vec![package("libfoo", None), package("web", Some("1"))]).unwrap();
         let known = |name: &str, needed_by: &[&str], back| PackageDetails {
             name: name.to_owned(),
@@ -185,21 +195,21 @@ mod tests {
             why: String::new(),
             needed_by: needed_by.iter().map(|name| (*name).to_owned()).collect(),
             asks_for_reboot: false,
-            way_back: Some(back),
+            rollback: Some(back),
         };
-        let missing = Back::Missing { why: "gone".to_owned() };
+        let missing = PackageRollback::Missing { why: "gone".to_owned() };
         let details = PlanDetails {
             id: plan.id.clone(),
             release: Some(semver::Version::new(2026, 9, 0)),
             slot: None,
             packages: vec![
-                known("libfoo", &["db", "web"], Back::Remove),
+                known("libfoo", &["db", "web"], PackageRollback::Remove),
                 known("web", &[], missing),
             ],
-            without_way_back: vec!["web 1: gone".to_owned()],
+            without_rollback: vec!["web 1: gone".to_owned()],
             old_kernels: vec!["linux-image-1".to_owned(), "linux-modules-1".to_owned()],
         };
-        let text = super::plan(&plan, Some(&details));
+        let text = super::format_plan(&plan, Some(&details));
         let lines: Vec<_> = text.lines().collect();
         assert!(
             lines[1].starts_with("libfoo   -          2       needed by db, web  1.5 MB"),
@@ -214,20 +224,23 @@ mod tests {
             "old kernels will be removed once this node is healthy after the update: linux-image-1, linux-modules-1",
         ];
         assert!(lines.ends_with(&last), "{text}");
-        assert!(super::plan(&plan, None).contains("  needed  "), "the reason is shown even without details");
+        assert!(
+            super::format_plan(&plan, None).contains("  needed  "),
+            "the reason is shown even without details"
+        );
     }
 
     #[test]
-    fn a_changelog_cannot_steer_the_terminal_and_a_missing_one_is_said() {
+    fn changelogs_are_sanitized_and_missing_ones_are_reported() {
         let changelog = |text: Option<&str>| Changelog {
             name: "web".to_owned(),
             arch: "all".to_owned(),
             urgency: Some("high".to_owned()),
             text: text.map(str::to_owned),
         };
-        let said = changelogs(&[changelog(Some("web (2)\n\u{1b}[2J\r")), changelog(None)]);
+        let output = format_changelogs(&[changelog(Some("web (2)\n\u{1b}[2J\r")), changelog(None)]);
         assert_eq!(
-            said,
+            output,
             "== web (urgency high)\n\nweb (2)\n\u{fffd}[2J\u{fffd}\n\n== web\n\nno changelog was found in the \
                 package or its archive\n"
         );

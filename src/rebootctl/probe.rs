@@ -6,9 +6,9 @@ use std::{ops::RangeInclusive, path::Path, time::Duration};
 use lockkeeper_api::{PROBE_FAILED, PROBE_NOT_RUN};
 use lockkeeper_config::{
     self as config,
-    probes::{Probe, Target},
+    probes::{Probe, ProbeTarget},
 };
-use lockkeeper_http::{Peer, cause, client, plain};
+use lockkeeper_http::{HttpClientOptions, build_client, describe_request_error, error_fragment};
 use tokio::{net::TcpStream, time::timeout};
 
 /// Why a probe did not succeed.
@@ -25,7 +25,7 @@ enum ProbeError {
 /// Runs the probe called `name`, and returns the exit status. The reason for a failure goes to
 /// standard error.
 pub(crate) async fn run(config_root: &Path, name: &str) -> u8 {
-    let Err(error) = configured(config_root, name).await else { return 0 };
+    let Err(error) = run_configured_probe(config_root, name).await else { return 0 };
     eprintln!("{error}");
     match error {
         ProbeError::Failed(_) => PROBE_FAILED,
@@ -33,26 +33,26 @@ pub(crate) async fn run(config_root: &Path, name: &str) -> u8 {
     }
 }
 
-async fn configured(root: &Path, name: &str) -> Result<(), ProbeError> {
+async fn run_configured_probe(root: &Path, name: &str) -> Result<(), ProbeError> {
     let loaded = config::load(root).map_err(|errors| ProbeError::NotRun(errors.to_string()))?;
     let probe = loaded.settings.probes.into_iter().find(|probe| probe.name == name);
     let Probe { target, timeout, .. } =
         probe.ok_or_else(|| ProbeError::NotRun("the probe is no longer configured".to_owned()))?;
     match target {
-        Target::Http { url, status, ca_file } => {
-            http(&url, ca_file.as_deref(), &status, timeout).await
+        ProbeTarget::Http { url, status, ca_file } => {
+            probe_http(&url, ca_file.as_deref(), &status, timeout).await
         }
-        Target::Tcp(address) => tcp(&address, timeout).await,
-        Target::Command(_) => Err(ProbeError::NotRun("it is not a network probe".to_owned())),
+        ProbeTarget::Tcp(address) => probe_tcp(&address, timeout).await,
+        ProbeTarget::Command(_) => Err(ProbeError::NotRun("it is not a network probe".to_owned())),
     }
 }
 
 /// Requests `url` and checks only the status code; redirects are not followed. If `ca_file` is
 /// given, its certificate authorities are trusted instead of the system's.
-async fn http(
+async fn probe_http(
     url: &str,
     ca_file: Option<&Path>,
-    good: &RangeInclusive<u16>,
+    expected_status: &RangeInclusive<u16>,
     limit: Duration,
 ) -> Result<(), ProbeError> {
     if ca_file.is_none()
@@ -63,10 +63,14 @@ async fn http(
             "this machine trusts no certificate authority: install ca-certificates, or set ca_file";
         return Err(ProbeError::NotRun(why.to_owned()));
     }
-    let client = client(&Peer { ca_file, identity: None, timeout: limit });
+    let client = build_client(&HttpClientOptions { ca_file, identity: None, timeout: limit });
     let request = client.map_err(|error| ProbeError::NotRun(error.to_string()))?.get(url);
-    let status = request.send().await.map_err(|error| ProbeError::Failed(cause(&error)))?.status();
-    if good.contains(&status.as_u16()) {
+    let status = request
+        .send()
+        .await
+        .map_err(|error| ProbeError::Failed(describe_request_error(&error)))?
+        .status();
+    if expected_status.contains(&status.as_u16()) {
         Ok(())
     } else {
         Err(ProbeError::Failed(status.to_string()))
@@ -74,10 +78,10 @@ async fn http(
 }
 
 /// Checks that `address` (`HOST:PORT`) accepts a TCP connection.
-async fn tcp(address: &str, limit: Duration) -> Result<(), ProbeError> {
+async fn probe_tcp(address: &str, limit: Duration) -> Result<(), ProbeError> {
     match timeout(limit, TcpStream::connect(address)).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(ProbeError::Failed(plain(&error))),
+        Ok(Err(error)) => Err(ProbeError::Failed(error_fragment(&error))),
         Err(_) => Err(ProbeError::Failed("timed out".to_owned())),
     }
 }
@@ -88,19 +92,19 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: Duration = Duration::from_secs(5);
+    const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Starts an HTTP server that sends each of the responses once, in order.
-    fn serve(answers: &[&str]) -> (String, std::thread::JoinHandle<()>) {
+    fn serve(responses: &[&str]) -> (String, std::thread::JoinHandle<()>) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let answers: Vec<String> = answers.iter().map(|answer| (*answer).to_owned()).collect();
+        let responses: Vec<String> = responses.iter().map(|answer| (*answer).to_owned()).collect();
         let task = std::thread::spawn(move || {
-            for answer in answers {
+            for response in responses {
                 let (mut stream, _) = listener.accept().unwrap();
                 let mut buffer = [0; 1024];
                 let _ = stream.read(&mut buffer).unwrap();
-                let text = format!("HTTP/1.1 {answer}\r\nConnection: close\r\n\r\n");
+                let text = format!("HTTP/1.1 {response}\r\nConnection: close\r\n\r\n");
                 stream.write_all(text.as_bytes()).unwrap();
             }
         });
@@ -108,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_status_decides_and_is_named() {
+    async fn http_probe_checks_and_reports_the_status_code() {
         let moved = "301 Moved Permanently\r\nLocation: /elsewhere\r\nContent-Length: 0";
         let none = "Content-Length: 0";
         let (address, task) = serve(&[
@@ -118,37 +122,42 @@ mod tests {
             moved,
         ]);
         let url = format!("http://{address}/healthz");
-        let ask = async |good| http(&url, None, &good, LIMIT).await;
-        assert_eq!(ask(200..=299).await, Ok(()));
-        assert_eq!(ask(200..=299).await, Err(ProbeError::Failed("503 Service Unavailable".into())));
-        assert_eq!(ask(200..=299).await, Err(ProbeError::Failed("301 Moved Permanently".into())));
-        assert_eq!(ask(301..=301).await, Ok(()));
+        let probe = async |good| probe_http(&url, None, &good, PROBE_TIMEOUT).await;
+        assert_eq!(probe(200..=299).await, Ok(()));
+        assert_eq!(
+            probe(200..=299).await,
+            Err(ProbeError::Failed("503 Service Unavailable".into()))
+        );
+        assert_eq!(probe(200..=299).await, Err(ProbeError::Failed("301 Moved Permanently".into())));
+        assert_eq!(probe(301..=301).await, Ok(()));
         task.join().unwrap();
-        assert_eq!(ask(200..=299).await, Err(ProbeError::Failed("connection refused".into())));
+        assert_eq!(probe(200..=299).await, Err(ProbeError::Failed("connection refused".into())));
     }
 
     #[tokio::test]
-    async fn a_server_that_does_not_speak_is_not_waited_for() {
+    async fn unresponsive_server_times_out_over_http_but_passes_over_tcp() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let short = Duration::from_millis(300);
         let url = format!("http://{address}/");
         assert_eq!(
-            http(&url, None, &(200..=299), short).await,
+            probe_http(&url, None, &(200..=299), short).await,
             Err(ProbeError::Failed("no answer in time".into()))
         );
-        assert_eq!(tcp(&address, LIMIT).await, Ok(()));
+        assert_eq!(probe_tcp(&address, PROBE_TIMEOUT).await, Ok(()));
         drop(listener);
         assert_eq!(
-            tcp(&address, LIMIT).await,
+            probe_tcp(&address, PROBE_TIMEOUT).await,
             Err(ProbeError::Failed("connection refused".into()))
         );
     }
 
     #[tokio::test]
-    async fn an_authority_that_cannot_be_read_is_named() {
+    async fn unreadable_ca_file_is_named_in_the_error() {
         let file = Path::new("/nowhere/ca.pem");
-        let why = http("https://127.0.0.1:1/", Some(file), &(200..=299), LIMIT).await.unwrap_err();
+        let why = probe_http("https://127.0.0.1:1/", Some(file), &(200..=299), PROBE_TIMEOUT)
+            .await
+            .unwrap_err();
         assert!(
             matches!(&why, ProbeError::NotRun(why) if why.contains("/nowhere/ca.pem")),
             "{why}"

@@ -7,16 +7,16 @@ use jiff::Timestamp;
 use lockkeeper_api::agent::{AcceptedDoc, LockDoc, QueuedDoc, StatusDoc};
 use lockkeeper_core::{
     cycle::{explain::Explanation, progress::Progress, verdict::Verdict},
-    doctor::{Finding, Severity},
-    lock::history::Entry,
-    reboot::stale::{Fate, Report},
-    text::{Replacement, ago, head, one_line, utc},
-    workloads::{boot::Comes, outlook::Outlook, owner::Owner},
+    doctor::{DoctorFinding, Severity},
+    lock::history::HistoryEntry,
+    reboot::stale::{StaleAction, StaleReport},
+    text::{Replacement, ago, one_line, sanitized_prefix, utc},
+    workloads::{boot::AfterReboot, outlook::RebootOutlook, owner::WorkloadOwner},
 };
 
 /// Formats a lock exactly as `locksmithctl status` does.
 #[must_use]
-pub fn locksmith(lock: &LockDoc) -> String {
+pub fn format_locksmith_status(lock: &LockDoc) -> String {
     let mut text = format!("Available: {}\nMax: {}\n", lock.available, lock.max);
     if !lock.holders.is_empty() {
         text.push_str("\nMACHINE ID\n");
@@ -29,16 +29,16 @@ pub fn locksmith(lock: &LockDoc) -> String {
 }
 
 /// Returns whether the lock's state is unknown, because its server does not expose it.
-fn is_unseen(lock: &LockDoc) -> bool {
+fn is_state_unknown(lock: &LockDoc) -> bool {
     lock.seen.is_none() && lock.max == 0
 }
 
 /// Formats one group's lock for `status`: free slots, holders, queue and halts. `resume` is the
 /// command to suggest for lifting a halt.
 #[must_use]
-pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
+pub fn format_lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
     let mut text = match (&lock.error, lock.seen) {
-        (error, None) if error.is_some() || is_unseen(lock) => {
+        (error, None) if error.is_some() || is_state_unknown(lock) => {
             "Available: unknown\nMax: unknown\n".to_owned()
         }
         _ => format!("Available: {}\nMax: {}\n", lock.available, lock.max),
@@ -46,15 +46,15 @@ pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
     if !lock.holders.is_empty() {
         let rows = lock.holders.iter().map(|h| {
             let phase = if h.overdue {
-                format!("{} (overdue)", or_dash(&h.phase))
+                format!("{} (overdue)", dash_if_empty(&h.phase))
             } else {
                 h.phase.clone()
             };
-            [h.node.as_str(), &h.name, &ago(h.since, now), or_dash(&phase), &h.reason]
+            [h.node.as_str(), &h.name, &ago(h.since, now), dash_if_empty(&phase), &h.reason]
                 .map(str::to_owned)
         });
         text.push('\n');
-        text.push_str(&table(["MACHINE ID", "NODE", "SINCE", "PHASE", "REASON"], rows));
+        text.push_str(&format_table(["MACHINE ID", "NODE", "SINCE", "PHASE", "REASON"], rows));
     }
     if !lock.queue.is_empty() {
         let names: Vec<&str> = lock.queue.iter().map(|ticket| ticket.name.as_str()).collect();
@@ -88,21 +88,23 @@ pub fn lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
 /// Formats the locks of several groups, with a heading for each if there is more than one. `target`
 /// holds the `--endpoint` options, if any, to repeat in suggested commands.
 #[must_use]
-pub fn locks(locks: &[LockDoc], now: Timestamp, target: &str) -> String {
-    let of = |one: &LockDoc| {
+pub fn format_locks(locks: &[LockDoc], now: Timestamp, target: &str) -> String {
+    let format_group = |group_lock: &LockDoc| {
         let group = if locks.len() > 1 || !target.is_empty() {
-            format!(" --group {}", one_line(&one.group))
+            format!(" --group {}", one_line(&group_lock.group))
         } else {
             String::new()
         };
-        lock(one, now, &format!("rebootctl resume{group}{target}"))
+        format_lock(group_lock, now, &format!("rebootctl resume{group}{target}"))
     };
     match locks {
         [] => "no group has been used yet\n".to_owned(),
-        [one] => of(one),
+        [group_lock] => format_group(group_lock),
         several => several
             .iter()
-            .map(|one| format!("Group: {}\n{}", one_line(&one.group), of(one)))
+            .map(|group_lock| {
+                format!("Group: {}\n{}", one_line(&group_lock.group), format_group(group_lock))
+            })
             .collect::<Vec<_>>()
             .join("\n"),
     }
@@ -110,27 +112,27 @@ pub fn locks(locks: &[LockDoc], now: Timestamp, target: &str) -> String {
 
 /// Formats the output of `rebootctl workloads`: what a reboot would do to each workload.
 #[must_use]
-pub(crate) fn outlook(outlook: &Outlook) -> String {
+pub(crate) fn format_workloads(outlook: &RebootOutlook) -> String {
     let rows = outlook.workloads.iter().map(|row| {
         let user = row.user.as_ref().map(|user| format!("{user}: ")).unwrap_or_default();
         let name = format!("{user}{}", row.name);
-        let restore = match row.comes {
-            Comes::Lost => "-",
+        let restore = match row.after_reboot {
+            AfterReboot::Lost => "-",
             _ => row.restore.name(),
         };
-        let owner = row.owner.map_or("-", Owner::word);
-        [name.as_str(), owner, row.comes.words(), &row.why, restore].map(str::to_owned)
+        let owner = row.owner.map_or("-", WorkloadOwner::name);
+        [name.as_str(), owner, row.after_reboot.label(), &row.why, restore].map(str::to_owned)
     });
     let mut text = if outlook.workloads.is_empty() {
         "no running workload would be affected by a reboot\n".to_owned()
     } else {
-        table(["WORKLOAD", "OWNER", "COMES BACK", "BY, OR WHY", "RESTORE"], rows)
+        format_table(["WORKLOAD", "OWNER", "COMES BACK", "BY, OR WHY", "RESTORE"], rows)
     };
     for (title, lines) in [
         ("Already failing, so not counted against an update", &outlook.failing),
         ("Checks that already fail, and are ignored when an update is verified", &outlook.checks),
         ("At risk in any reboot", &outlook.risks),
-        ("Workload settings that could not be read or understood", &outlook.doubts),
+        ("Workload settings that could not be read or understood", &outlook.warnings),
         ("Blocks updates from starting", &outlook.blocking),
     ] {
         if !lines.is_empty() {
@@ -142,27 +144,30 @@ pub(crate) fn outlook(outlook: &Outlook) -> String {
 
 /// Formats the output of `rebootctl queue`.
 #[must_use]
-pub fn queues(locks: &[LockDoc]) -> String {
+pub fn format_queues(locks: &[LockDoc]) -> String {
     let rows = locks.iter().flat_map(|lock| {
-        let row = |(place, ticket): (usize, &QueuedDoc)| {
-            [&lock.group, &(place + 1).to_string(), &ticket.node, &ticket.name, &ticket.reason]
+        let row = |(position, ticket): (usize, &QueuedDoc)| {
+            [&lock.group, &(position + 1).to_string(), &ticket.node, &ticket.name, &ticket.reason]
                 .map(String::clone)
         };
         lock.queue.iter().enumerate().map(row).collect::<Vec<_>>()
     });
     let rows: Vec<_> = rows.collect();
     if rows.is_empty() {
-        let unseen = !locks.is_empty() && locks.iter().all(is_unseen);
-        let text =
-            if unseen { "the lock server does not expose its queue" } else { "no machine is waiting" };
+        let unseen = !locks.is_empty() && locks.iter().all(is_state_unknown);
+        let text = if unseen {
+            "the lock server does not expose its queue"
+        } else {
+            "no machine is waiting"
+        };
         return format!("{text}\n");
     }
-    table(["GROUP", "PLACE", "MACHINE ID", "NODE", "REASON"], rows.into_iter())
+    format_table(["GROUP", "PLACE", "MACHINE ID", "NODE", "REASON"], rows.into_iter())
 }
 
 /// Formats the output of `rebootctl history`.
 #[must_use]
-pub fn history(entries: &[Entry]) -> String {
+pub fn format_history(entries: &[HistoryEntry]) -> String {
     if entries.is_empty() {
         return "nothing has happened yet\n".to_owned();
     }
@@ -174,15 +179,16 @@ pub fn history(entries: &[Entry]) -> String {
             Some(release) => format!("{} ({release})", entry.reason),
             None => entry.reason.clone(),
         };
-        [&at, entry.what.word(), or_dash(&entry.name), or_dash(&entry.by), &why].map(str::to_owned)
+        [&at, entry.action.name(), dash_if_empty(&entry.name), dash_if_empty(&entry.by), &why]
+            .map(str::to_owned)
     });
-    table(["WHEN", "WHAT", "NODE", "BY", "WHY"], rows)
+    format_table(["WHEN", "WHAT", "NODE", "BY", "WHY"], rows)
 }
 
 /// Formats the complete output of `rebootctl status`: the locks, then this node's state.
 #[must_use]
-pub fn status(doc: &StatusDoc, now: Timestamp) -> String {
-    let mut text = locks(&doc.locks, now, "");
+pub fn format_status(doc: &StatusDoc, now: Timestamp) -> String {
+    let mut text = format_locks(&doc.locks, now, "");
     let _ = write!(
         text,
         "\nThis node: {} (group {}, strategy {}), {}: {}\n",
@@ -190,7 +196,7 @@ pub fn status(doc: &StatusDoc, now: Timestamp) -> String {
         doc.groups.join("+"),
         doc.strategy,
         doc.phase,
-        line(&doc.verdict, now)
+        format_verdict(&doc.verdict, now)
     );
     for lock in &doc.locks {
         if let Some(place) = lock.queue.iter().position(|ticket| ticket.node == doc.node) {
@@ -198,7 +204,7 @@ pub fn status(doc: &StatusDoc, now: Timestamp) -> String {
         }
     }
     let staged = doc.staged.as_ref().map_or("nothing staged".to_owned(), |plan| {
-        format!("staged {} ({})", plan.id.short(), plan.in_short())
+        format!("staged {} ({})", plan.id.short(), plan.summary())
     });
     let reboot = match doc.reboot_needed.as_slice() {
         [] if doc.reboot_requested => "reboot requested".to_owned(),
@@ -208,7 +214,7 @@ pub fn status(doc: &StatusDoc, now: Timestamp) -> String {
     let checked = doc.last_check.map_or("never".to_owned(), |at| ago(at, now));
     let _ = writeln!(text, "  {staged}; {reboot}; last check: {checked}");
     if let Some(progress) = &doc.progress {
-        let _ = writeln!(text, "  {}", bar(progress));
+        let _ = writeln!(text, "  {}", format_progress_bar(progress));
     }
     if !doc.kept_back.is_empty() {
         let count = doc.kept_back.len();
@@ -216,7 +222,7 @@ pub fn status(doc: &StatusDoc, now: Timestamp) -> String {
     }
     let _ = writeln!(text, "  window: {}", doc.window);
     for also in &doc.also {
-        let _ = writeln!(text, "  note: {}: {}", also.code, line(also, now));
+        let _ = writeln!(text, "  note: {}: {}", also.code, format_verdict(also, now));
     }
     if let Some(problem) = &doc.config_problem {
         let _ = writeln!(text, "  the changed configuration is not in effect: {problem}");
@@ -227,10 +233,10 @@ pub fn status(doc: &StatusDoc, now: Timestamp) -> String {
 /// Formats the result of `rebootctl accept`: the accepted failures, and whether the slot is
 /// released and groups are resumed.
 #[must_use]
-pub fn accepted(doc: &AcceptedDoc) -> String {
+pub fn format_accepted(doc: &AcceptedDoc) -> String {
     let mut text = String::new();
-    for what in &doc.accepted {
-        let _ = writeln!(text, "accepted: {what}");
+    for failure in &doc.accepted {
+        let _ = writeln!(text, "accepted: {failure}");
     }
     if !doc.missing.is_empty() {
         let missing = doc.missing.join(", ");
@@ -246,42 +252,46 @@ pub fn accepted(doc: &AcceptedDoc) -> String {
 
 /// Formats the output of `rebootctl explain`.
 #[must_use]
-pub fn explain(doc: &Explanation, now: Timestamp) -> String {
-    let mut text = format!("{}: {}\n", doc.verdict.code, line(&doc.verdict, now));
+pub fn format_explanation(doc: &Explanation, now: Timestamp) -> String {
+    let mut text = format!("{}: {}\n", doc.verdict.code, format_verdict(&doc.verdict, now));
     for also in &doc.also {
-        let _ = writeln!(text, "also {}: {}", also.code, line(also, now));
+        let _ = writeln!(text, "also {}: {}", also.code, format_verdict(also, now));
     }
     text
 }
 
 /// Formats the output of `rebootctl stale`.
 #[must_use]
-pub fn stale(report: &Report) -> String {
+pub fn format_stale_report(report: &StaleReport) -> String {
     let mut text = if report.units.is_empty() {
         "no process uses deleted or replaced files\n".to_owned()
     } else {
         let rows = report.units.iter().map(|unit| {
-            let fate = match unit.fate {
-                Fate::Restart => "restart",
-                Fate::Reexecute => "re-execute",
-                Fate::Reboot => "reboot",
-                Fate::Leave => "-",
+            let action = match unit.action {
+                StaleAction::Restart => "restart",
+                StaleAction::Reexecute => "re-execute",
+                StaleAction::Reboot => "reboot",
+                StaleAction::Leave => "-",
             };
             let file = match unit.files.as_slice() {
                 [] => String::new(),
-                [one] => one.clone(),
+                [only] => only.clone(),
                 [first, more @ ..] => format!("{first} (+{})", more.len()),
             };
             let processes = unit.processes.len().to_string();
-            [unit.name.clone(), processes, fate.to_owned(), file, unit.why.clone()]
+            [unit.name.clone(), processes, action.to_owned(), file, unit.why.clone()]
         });
-        table(["UNIT", "PROCESSES", "NEEDS", "OLD FILE", "WHY"], rows)
+        format_table(["UNIT", "PROCESSES", "NEEDS", "OLD FILE", "WHY"], rows)
     };
     if report.elsewhere > 0 {
         let _ = writeln!(text, "{} process(es) in containers were skipped", report.elsewhere);
     }
     if report.hidden > 0 {
-        let _ = writeln!(text, "{} process(es) cannot be inspected: run this command as root", report.hidden);
+        let _ = writeln!(
+            text,
+            "{} process(es) cannot be inspected: run this command as root",
+            report.hidden
+        );
     }
     text
 }
@@ -289,26 +299,26 @@ pub fn stale(report: &Report) -> String {
 /// Formats a progress bar of at most 79 columns: `[#####---------------]  25 %  installing:
 /// Unpacking bash (amd64)`.
 #[must_use]
-pub(crate) fn bar(progress: &Progress) -> String {
+pub(crate) fn format_progress_bar(progress: &Progress) -> String {
     let Progress { doing, percent, step } = progress;
     let full = usize::from((*percent).min(100)) / 5;
     let bar = format!("[{}{}]", "#".repeat(full), "-".repeat(20 - full));
     let line = format!("{bar} {percent:>3} %  {doing}: {step}");
-    head(&line, Replacement::Nothing, 79)
+    sanitized_prefix(&line, Replacement::Nothing, 79)
 }
 
 /// Formats the output of `rebootctl doctor`: each finding, followed by the commands that fix it.
 #[must_use]
-pub fn doctor(findings: &[Finding]) -> String {
+pub fn format_findings(findings: &[DoctorFinding]) -> String {
     let mut text = String::new();
-    for Finding { severity, code, text: said, commands } in findings {
-        let word = match severity {
+    for DoctorFinding { severity, code, text: message, commands } in findings {
+        let label = match severity {
             Severity::Trouble => "TROUBLE",
             Severity::Warning => "warning",
             Severity::Note => "note   ",
             Severity::Ok => "ok     ",
         };
-        let _ = writeln!(text, "{word}  {code}: {}", one_line(said));
+        let _ = writeln!(text, "{label}  {code}: {}", one_line(message));
         for command in commands {
             let _ = writeln!(text, "           {}", one_line(command));
         }
@@ -316,7 +326,7 @@ pub fn doctor(findings: &[Finding]) -> String {
     text
 }
 
-pub(super) fn line(verdict: &Verdict, now: Timestamp) -> String {
+pub(super) fn format_verdict(verdict: &Verdict, now: Timestamp) -> String {
     let text = one_line(&verdict.text);
     match verdict.since {
         Some(at) => format!("{text} (since {})", ago(at, now)),
@@ -324,18 +334,18 @@ pub(super) fn line(verdict: &Verdict, now: Timestamp) -> String {
     }
 }
 
-fn or_dash(text: &str) -> &str {
+fn dash_if_empty(text: &str) -> &str {
     if text.is_empty() { "-" } else { text }
 }
 
 /// Formats a table with left-aligned columns, two spaces apart, without trailing spaces. Each row
 /// stays on one line.
-pub(super) fn table<const N: usize>(
-    head: [&str; N],
+pub(super) fn format_table<const N: usize>(
+    header: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> String {
     let rows = rows.map(|row| row.map(|cell| one_line(&cell)));
-    let rows: Vec<[String; N]> = std::iter::once(head.map(str::to_owned)).chain(rows).collect();
+    let rows: Vec<[String; N]> = std::iter::once(header.map(str::to_owned)).chain(rows).collect();
     let width =
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..N).map(width).collect();
@@ -354,20 +364,20 @@ mod tests {
     use lockkeeper_core::{
         lock::semaphore::Halt,
         reboot::stale::StaleUnit,
-        workloads::{outlook::Row, restore_policy::Restore},
+        workloads::{outlook::OutlookRow, restore_policy::RestoreMode},
     };
 
     use super::*;
 
-    fn at(text: &str) -> Timestamp {
+    fn timestamp(text: &str) -> Timestamp {
         text.parse().unwrap()
     }
 
-    fn held() -> LockDoc {
+    fn lock_with_two_holders() -> LockDoc {
         let holder = |node: &str, name: &str| HolderDoc {
             node: node.to_owned(),
             name: name.to_owned(),
-            since: at("2026-11-23T10:00:00Z"),
+            since: timestamp("2026-11-23T10:00:00Z"),
             reason: "kernel".to_owned(),
             phase: "verifying".to_owned(),
             release: None,
@@ -380,33 +390,38 @@ mod tests {
                 holder("0e9f8f6e0f5b4a3b9c1d2e3f4a5b6c7d", "web-2"),
                 holder("69d27b356a94476da859461d3a3bc6fd", "web-10"),
             ],
-            seen: Some(at("2026-11-23T10:03:00Z")),
+            seen: Some(timestamp("2026-11-23T10:03:00Z")),
             ..LockDoc::default()
         }
     }
 
     #[test]
-    fn an_outlook_is_a_table_and_what_is_wrong_below_it() {
-        let row = |user: Option<&str>, name: &str, comes, why: &str| Row {
+    fn workloads_are_shown_as_a_table_with_problems_below() {
+        let row = |user: Option<&str>, name: &str, comes, why: &str| OutlookRow {
             user: user.map(str::to_owned),
             name: name.to_owned(),
-            owner: Some(Owner::Person),
-            comes,
+            owner: Some(WorkloadOwner::Person),
+            after_reboot: comes,
             why: why.to_owned(),
             at_risk: false,
-            restore: Restore::Required,
+            restore: RestoreMode::Required,
         };
-        let doc = Outlook {
+        let doc = RebootOutlook {
             workloads: vec![
-                row(None, "web.service", Comes::ByItself, "multi-user.target"),
-                row(Some("alice"), "container db (podman)", Comes::Started, "restart policy no"),
-                row(None, "run-u7.service", Comes::Lost, "made by systemd-run"),
+                row(None, "web.service", AfterReboot::ByItself, "multi-user.target"),
+                row(
+                    Some("alice"),
+                    "container db (podman)",
+                    AfterReboot::StartedByLockkeeper,
+                    "restart policy no",
+                ),
+                row(None, "run-u7.service", AfterReboot::Lost, "made by systemd-run"),
             ],
             blocking: vec!["docker does not answer".to_owned()],
-            ..Outlook::default()
+            ..RebootOutlook::default()
         };
         assert_eq!(
-            outlook(&doc),
+            format_workloads(&doc),
             "WORKLOAD                      OWNER   COMES BACK  BY, OR WHY           RESTORE\n\
              web.service                   person  by itself   multi-user.target    required\n\
              alice: container db (podman)  person  lockkeeper  restart policy no    required\n\
@@ -414,22 +429,22 @@ mod tests {
              Blocks updates from starting:\n  docker does not answer\n"
         );
         let nothing = "no running workload would be affected by a reboot\n";
-        assert_eq!(outlook(&Outlook::default()), nothing);
+        assert_eq!(format_workloads(&RebootOutlook::default()), nothing);
     }
 
     #[test]
     fn locksmith_format_is_byte_exact() {
         assert_eq!(
-            locksmith(&held()),
+            format_locksmith_status(&lock_with_two_holders()),
             "Available: 0\nMax: 2\n\nMACHINE ID\n0e9f8f6e0f5b4a3b9c1d2e3f4a5b6c7d\n69d27b356a94476da859461d3a3bc6fd\n"
         );
         let free = LockDoc { available: 1, max: 1, ..LockDoc::default() };
-        assert_eq!(locksmith(&free), "Available: 1\nMax: 1\n");
+        assert_eq!(format_locksmith_status(&free), "Available: 1\nMax: 1\n");
     }
 
     #[test]
-    fn status_begins_with_the_block_of_locksmith_and_lines_up_its_columns() {
-        let text = lock(&held(), at("2026-11-23T10:03:00Z"), "");
+    fn status_starts_with_locksmith_header_and_aligns_columns() {
+        let text = format_lock(&lock_with_two_holders(), timestamp("2026-11-23T10:03:00Z"), "");
         assert_eq!(
             text,
             "Available: 0\nMax: 2\n\n\
@@ -440,56 +455,67 @@ mod tests {
     }
 
     #[test]
-    fn what_lifts_a_halt_is_named_so_that_it_can_be_typed() {
+    fn halt_shows_the_exact_resume_command() {
         let halted = |group: &str| LockDoc {
             group: group.to_owned(),
             halt: Some(Halt {
                 reason: "a sale".to_owned(),
                 by: "an admin".to_owned(),
-                since: at("2026-11-23T10:00:00Z"),
+                since: timestamp("2026-11-23T10:00:00Z"),
                 release: None,
                 expires: None,
             }),
-            ..held()
+            ..lock_with_two_holders()
         };
-        let told = |groups: &[LockDoc], target| locks(groups, at("2026-11-23T10:03:00Z"), target);
-        assert!(told(&[halted("db")], "").contains("until `rebootctl resume`\n"));
-        let both = told(&[halted("db"), halted("rack-a")], "");
+        let output = |groups: &[LockDoc], target| {
+            format_locks(groups, timestamp("2026-11-23T10:03:00Z"), target)
+        };
+        assert!(output(&[halted("db")], "").contains("until `rebootctl resume`\n"));
+        let both = output(&[halted("db"), halted("rack-a")], "");
         assert!(both.contains("until `rebootctl resume --group rack-a`\n"), "{both}");
-        let there = told(&[halted("db")], " --endpoint http://192.0.2.1:2379");
+        let remote = output(&[halted("db")], " --endpoint http://192.0.2.1:2379");
         let command = "`rebootctl resume --group db --endpoint http://192.0.2.1:2379`";
-        assert!(there.contains(command), "{there}");
+        assert!(remote.contains(command), "{remote}");
     }
 
     #[test]
-    fn a_store_that_cannot_be_seen_is_said_with_its_age() {
-        let error =
-            LockError { text: "no leader".to_owned(), since: Some(at("2026-11-23T10:01:00Z")) };
-        let text = lock(&LockDoc { error: Some(error), ..held() }, at("2026-11-23T10:03:00Z"), "");
+    fn unreachable_store_is_shown_with_the_age_of_its_data() {
+        let error = LockError {
+            text: "no leader".to_owned(),
+            since: Some(timestamp("2026-11-23T10:01:00Z")),
+        };
+        let text = format_lock(
+            &LockDoc { error: Some(error), ..lock_with_two_holders() },
+            timestamp("2026-11-23T10:03:00Z"),
+            "",
+        );
         assert!(text.contains("cannot be reached since 2m ago: no leader"), "{text}");
         assert!(text.contains("last seen: just now"), "{text}");
         let error = LockError { text: "refused".to_owned(), since: None };
         let never = LockDoc { error: Some(error), ..LockDoc::default() };
-        assert!(lock(&never, at("2026-11-23T10:03:00Z"), "").starts_with("Available: unknown\n"));
+        assert!(
+            format_lock(&never, timestamp("2026-11-23T10:03:00Z"), "")
+                .starts_with("Available: unknown\n")
+        );
     }
 
     #[test]
-    fn what_runs_on_old_files_is_one_line_a_unit_with_what_it_needs() {
+    fn stale_report_lists_each_unit_with_its_action() {
         let unit = |name: &str, fate, files: &[&str], why: &str| StaleUnit {
             name: name.to_owned(),
             processes: vec![7; files.len()],
             files: files.iter().map(|file| (*file).to_owned()).collect(),
-            fate,
+            action: fate,
             why: why.to_owned(),
         };
         let units = vec![
-            unit("dbus.service", Fate::Reboot, &["/lib/a"], "everybody is on it"),
-            unit("init.scope", Fate::Reexecute, &["/lib/a"], ""),
-            unit("web.service", Fate::Restart, &["/lib/a", "/lib/b"], ""),
+            unit("dbus.service", StaleAction::Reboot, &["/lib/a"], "everybody is on it"),
+            unit("init.scope", StaleAction::Reexecute, &["/lib/a"], ""),
+            unit("web.service", StaleAction::Restart, &["/lib/a", "/lib/b"], ""),
         ];
-        let report = Report { units, elsewhere: 3, hidden: 1, ..Report::default() };
+        let report = StaleReport { units, elsewhere: 3, hidden: 1, ..StaleReport::default() };
         assert_eq!(
-            stale(&report),
+            format_stale_report(&report),
             "UNIT          PROCESSES  NEEDS       OLD FILE     WHY\n\
              dbus.service  1          reboot      /lib/a       everybody is on it\n\
              init.scope    1          re-execute  /lib/a\n\
@@ -497,7 +523,7 @@ mod tests {
              3 process(es) in containers were skipped\n\
              1 process(es) cannot be inspected: run this command as root\n"
         );
-        let nothing = stale(&Report::default());
+        let nothing = format_stale_report(&StaleReport::default());
         assert_eq!(nothing, "no process uses deleted or replaced files\n");
     }
 }

@@ -3,10 +3,10 @@
 
 use std::fmt::Write;
 
-use lockkeeper_api::rollback::{Change, RollbackPreview};
+use lockkeeper_api::rollback::{RollbackChange, RollbackPreview};
 use lockkeeper_core::text::one_line;
 
-use super::render::table;
+use super::render::format_table;
 
 /// Arguments of `rollback`.
 #[allow(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
@@ -28,13 +28,13 @@ pub struct RollbackArgs {
 
 /// Formats the preview of a rollback. Call this only if the rollback is possible.
 #[must_use]
-pub fn describe(preview: &RollbackPreview) -> String {
-    let row = |Change { name, from, to, .. }: &Change| {
+pub fn format_rollback_preview(preview: &RollbackPreview) -> String {
+    let row = |RollbackChange { name, from, to, .. }: &RollbackChange| {
         let (from, to) = (from.as_deref().unwrap_or("-"), to.as_deref().unwrap_or("(removed)"));
         [name, from, to].map(str::to_owned)
     };
     let mut text =
-        table(["PACKAGE", "INSTALLED", "AFTER ROLLBACK"], preview.packages.iter().map(row));
+        format_table(["PACKAGE", "INSTALLED", "AFTER ROLLBACK"], preview.packages.iter().map(row));
     if let (Some(plan), Some(at), Some(until)) = (&preview.plan, preview.confirmed, preview.until) {
         let _ = writeln!(
             text,

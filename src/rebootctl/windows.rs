@@ -12,14 +12,14 @@ use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_config as config;
 use lockkeeper_core::{
     text::{self, Precision, TimeStyle},
-    window::{NotYet, Opening, Schedule, Span},
+    window::{OpenPeriod, Schedule, WindowStatus, WindowWaitReason},
 };
 use serde_json::{Value, json};
 
-use super::config::complain;
+use super::config::print_config_errors;
 
 /// Number of upcoming maintenance windows to list.
-const LISTED: usize = 5;
+const MAX_LISTED_WINDOWS: usize = 5;
 
 /// Show whether a maintenance window is open, when it closes, and when the next ones open
 #[derive(Args, Clone, Debug)]
@@ -38,38 +38,39 @@ pub struct WindowsArgs {
 
 /// The machine and the time for which `rebootctl windows` evaluates the schedule.
 #[derive(Clone, Copy, Debug)]
-pub struct Here<'a> {
+pub struct WindowsContext<'a> {
     /// Root directory of the machine.
     pub root: &'a Path,
     pub now: Timestamp,
     /// This node's position in the spread, which staggers start times within a window: 0.0 to 1.0,
     /// or 0.0 if unknown.
-    pub place: f64,
+    pub spread_position: f64,
 }
 
 /// Runs `rebootctl windows`. Results go to `out`, configuration errors to `err`.
 ///
 /// # Returns
-/// The exit code: 0 whether or not a window is open, or [`config::EXIT_CODE`].
+/// The exit code: 0 whether or not a window is open, or [`config::INVALID_CONFIG_EXIT_CODE`].
 pub fn run(
     args: &WindowsArgs,
-    here: Here<'_>,
+    context: WindowsContext<'_>,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
     let loaded = match &args.config {
         Some(file) => config::load_file(file),
-        None => config::load(here.root),
+        None => config::load(context.root),
     };
     let loaded = match loaded {
         Ok(loaded) => loaded,
-        Err(errors) => return complain(&errors, err),
+        Err(errors) => return print_config_errors(&errors, err),
     };
-    let answer = Answer::new(&loaded.settings.schedule, args.at.unwrap_or(here.now), here);
+    let report =
+        WindowsReport::new(&loaded.settings.schedule, args.at.unwrap_or(context.now), context);
     if args.json {
-        writeln!(out, "{:#}", answer.json())?;
+        writeln!(out, "{:#}", report.to_json())?;
     } else {
-        answer.print(out)?;
+        report.print(out)?;
     }
     Ok(0)
 }
@@ -82,113 +83,117 @@ fn parse_timestamp(text: &str) -> Result<Timestamp, String> {
 }
 
 /// The state of the maintenance schedule at one point in time, and the upcoming windows.
-struct Answer<'a> {
+struct WindowsReport<'a> {
     schedule: &'a Schedule,
     at: Timestamp,
-    place: f64,
-    opening: Opening,
-    coming: Vec<Span>,
-    system: TimeZone,
+    spread_position: f64,
+    opening: WindowStatus,
+    upcoming: Vec<OpenPeriod>,
+    system_zone: TimeZone,
 }
 
-impl<'a> Answer<'a> {
-    fn new(schedule: &'a Schedule, at: Timestamp, here: Here<'_>) -> Self {
-        let coming =
+impl<'a> WindowsReport<'a> {
+    fn new(schedule: &'a Schedule, at: Timestamp, context: WindowsContext<'_>) -> Self {
+        let upcoming =
             schedule.openings(at).filter(|span| span.opens.is_some_and(|opens| opens > at));
         Self {
             schedule,
             at,
-            place: here.place,
-            opening: schedule.at(at, here.place),
-            coming: coming.take(LISTED).collect(),
-            system: config::system_zone(here.root).zone,
+            spread_position: context.spread_position,
+            opening: schedule.status_at(at, context.spread_position),
+            upcoming: upcoming.take(MAX_LISTED_WINDOWS).collect(),
+            system_zone: config::system_zone(context.root).zone,
         }
     }
 
     /// Returns whether a window is open, when it closes, and when this node may next start a cycle
     /// if it may not now.
-    fn facts(&self) -> (bool, Option<Timestamp>, Option<Timestamp>) {
+    fn open_close_next(&self) -> (bool, Option<Timestamp>, Option<Timestamp>) {
         match &self.opening {
-            Opening::Open { closes } => (true, *closes, None),
-            Opening::OpenButWaiting { closes, next, .. } => (true, *closes, *next),
-            Opening::Closed { next } | Opening::Frozen { next, .. } => (false, None, *next),
+            WindowStatus::Open { closes } => (true, *closes, None),
+            WindowStatus::OpenButWaiting { closes, next, .. } => (true, *closes, *next),
+            WindowStatus::Closed { next } | WindowStatus::Frozen { next, .. } => {
+                (false, None, *next)
+            }
         }
     }
 
     /// Returns the stable code for why an update cycle may not start, as used in the JSON output.
-    fn reason(&self) -> Option<&'static str> {
+    fn reason_code(&self) -> Option<&'static str> {
         match self.opening {
-            Opening::Open { .. } => None,
-            Opening::OpenButWaiting { why: NotYet::Spread, .. } => Some("spread"),
-            Opening::OpenButWaiting { why: NotYet::TooShort, .. } => Some("too-short"),
-            Opening::Closed { .. } => Some("window-closed"),
-            Opening::Frozen { .. } => Some("frozen"),
+            WindowStatus::Open { .. } => None,
+            WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. } => Some("spread"),
+            WindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, .. } => {
+                Some("too-short")
+            }
+            WindowStatus::Closed { .. } => Some("window-closed"),
+            WindowStatus::Frozen { .. } => Some("frozen"),
         }
     }
 
-    fn sentence(&self) -> String {
+    fn describe_state(&self) -> String {
         match &self.opening {
-            Opening::Open { .. } => "open: a cycle may begin now".to_owned(),
-            Opening::OpenButWaiting { why: NotYet::Spread, .. } => {
+            WindowStatus::Open { .. } => "open: a cycle may begin now".to_owned(),
+            WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. } => {
                 "open, but this node's start time within the spread has not come yet".to_owned()
             }
-            Opening::OpenButWaiting { why: NotYet::TooShort, .. } => format!(
+            WindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, .. } => format!(
                 "open, but less than {} of it is left",
                 text::duration(self.schedule.min_remaining, Precision::Exact)
             ),
-            Opening::Closed { .. } => "closed: outside every window".to_owned(),
-            Opening::Frozen { reason, .. } => format!("frozen: {reason}"),
+            WindowStatus::Closed { .. } => "closed: outside every window".to_owned(),
+            WindowStatus::Frozen { reason, .. } => format!("frozen: {reason}"),
         }
     }
 
-    fn json(&self) -> Value {
-        let (open, closes, next) = self.facts();
+    fn to_json(&self) -> Value {
+        let (open, closes, next) = self.open_close_next();
         let openings: Vec<Value> = self
-            .coming
+            .upcoming
             .iter()
-            .map(|span| json!({ "opens": utc(span.opens), "closes": utc(span.closes) }))
+            .map(|span| json!({ "opens": utc_json(span.opens), "closes": utc_json(span.closes) }))
             .collect();
         json!({
             "schema": 1,
-            "at": utc(Some(self.at)),
+            "at": utc_json(Some(self.at)),
             "open": open,
             "may_begin": self.opening.may_begin(),
-            "closes": utc(closes),
-            "next": utc(next),
-            "reason": self.reason(),
-            "text": self.sentence(),
+            "closes": utc_json(closes),
+            "next": utc_json(next),
+            "reason": self.reason_code(),
+            "text": self.describe_state(),
             "openings": openings,
         })
     }
 
     fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        let (open, closes, next) = self.facts();
-        writeln!(out, "at      {}", self.moment(self.at, self.at))?;
-        writeln!(out, "state   {}", self.sentence())?;
+        let (open, closes, next) = self.open_close_next();
+        writeln!(out, "at      {}", self.format_time(self.at, self.at))?;
+        writeln!(out, "state   {}", self.describe_state())?;
         if open {
-            writeln!(out, "closes  {}", self.ahead(closes, self.at))?;
+            writeln!(out, "closes  {}", self.format_future_time(closes, self.at))?;
         }
         if !self.opening.may_begin() {
-            writeln!(out, "next    {}", self.ahead(next, next.unwrap_or(self.at)))?;
+            writeln!(out, "next    {}", self.format_future_time(next, next.unwrap_or(self.at)))?;
         }
-        if self.coming.is_empty() {
+        if self.upcoming.is_empty() {
             return writeln!(out, "\nno other opening in the next 400 days");
         }
         writeln!(out, "\nnext openings")?;
-        for span in &self.coming {
+        for span in &self.upcoming {
             self.print_span(span, out)?;
         }
         Ok(())
     }
 
-    fn print_span(&self, span: &Span, out: &mut dyn Write) -> io::Result<()> {
-        let seen_from = span.opens.unwrap_or(self.at);
-        writeln!(out, "  opens   {}", self.ahead(span.opens, seen_from))?;
+    fn print_span(&self, span: &OpenPeriod, out: &mut dyn Write) -> io::Result<()> {
+        let zone_reference = span.opens.unwrap_or(self.at);
+        writeln!(out, "  opens   {}", self.format_future_time(span.opens, zone_reference))?;
         let length = match span.length() {
             Some(length) => format!(", open for {}", text::duration(length, Precision::TwoUnits)),
             None => String::new(),
         };
-        let short = match self.schedule.first_moment(*span, self.place) {
+        let short = match self.schedule.earliest_start(*span, self.spread_position) {
             Some(_) => String::new(),
             None => format!(
                 ": too short to begin, min_remaining is {}",
@@ -196,35 +201,35 @@ impl<'a> Answer<'a> {
             ),
         };
         let closes = match span.closes {
-            Some(closes) => self.moment(closes, seen_from),
-            None => NOT_SOON.to_owned(),
+            Some(closes) => self.format_time(closes, zone_reference),
+            None => BEYOND_HORIZON.to_owned(),
         };
         writeln!(out, "  closes  {closes}{length}{short}")
     }
 
     /// Formats a timestamp and the time remaining until it.
-    fn ahead(&self, instant: Option<Timestamp>, seen_from: Timestamp) -> String {
+    fn format_future_time(&self, instant: Option<Timestamp>, zone_reference: Timestamp) -> String {
         let Some(instant) = instant else {
-            return NOT_SOON.to_owned();
+            return BEYOND_HORIZON.to_owned();
         };
         let wait = Duration::try_from(instant.duration_since(self.at)).unwrap_or_default();
         format!(
             "{}, in {}",
-            self.moment(instant, seen_from),
+            self.format_time(instant, zone_reference),
             text::duration(wait, Precision::TwoUnits)
         )
     }
 
     /// Formats a timestamp in UTC and in the time zone of the window that is open at
     /// `zone_reference`, or opens next.
-    fn moment(&self, instant: Timestamp, seen_from: Timestamp) -> String {
-        let zone = self.schedule.zone_at(seen_from).unwrap_or(&self.system);
+    fn format_time(&self, instant: Timestamp, zone_reference: Timestamp) -> String {
+        let zone = self.schedule.zone_at(zone_reference).unwrap_or(&self.system_zone);
         format!("{}  ({})", text::time(instant, zone, TimeStyle::Calendar), text::utc(instant))
     }
 }
 
-const NOT_SOON: &str = "not in the next 400 days";
+const BEYOND_HORIZON: &str = "not in the next 400 days";
 
-fn utc(instant: Option<Timestamp>) -> Value {
+fn utc_json(instant: Option<Timestamp>) -> Value {
     instant.map_or(Value::Null, |instant| Value::String(text::utc(instant)))
 }

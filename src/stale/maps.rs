@@ -2,7 +2,7 @@
 
 /// The path, device and inode of a memory-mapped file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Mapped<'a> {
+pub(super) struct MappedFile<'a> {
     pub path: &'a str,
     pub major: u32,
     pub minor: u32,
@@ -11,41 +11,41 @@ pub(super) struct Mapped<'a> {
 
 /// An executable mapping of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Code<'a> {
+pub(super) enum CodeMapping<'a> {
     /// The kernel marks the mapped file as deleted.
     Deleted(&'a str),
     /// The mapped file is not marked as deleted, but its path may still lead to another file by
     /// now.
-    There(Mapped<'a>),
+    NotDeleted(MappedFile<'a>),
 }
 
 /// Returns `path` without the kernel's " (deleted)" suffix, or `None` if it has no such suffix.
-pub(super) fn deleted(path: &str) -> Option<&str> {
+pub(super) fn strip_deleted_suffix(path: &str) -> Option<&str> {
     path.strip_suffix(" (deleted)")
 }
 
 /// Returns the executable mappings of files that may belong to a package.
-pub(super) fn code(text: &str) -> impl Iterator<Item = Code<'_>> {
-    text.split('\n').filter_map(mapping)
+pub(super) fn parse_code_mappings(text: &str) -> impl Iterator<Item = CodeMapping<'_>> {
+    text.split('\n').filter_map(parse_line)
 }
 
 /// Parses a line such as `7f20-7f40 r-xp 00000000 fe:00 1234 /usr/lib/libc.so.6`.
-fn mapping(line: &str) -> Option<Code<'_>> {
+fn parse_line(line: &str) -> Option<CodeMapping<'_>> {
     let (_, rest) = line.split_once(' ')?;
     if rest.as_bytes().get(2) != Some(&b'x') {
         return None;
     }
-    let mut words = rest.splitn(5, ' ').skip(2);
-    let (device, inode, rest) = (words.next()?, words.next()?, words.next()?);
+    let mut fields = rest.splitn(5, ' ').skip(2);
+    let (device, inode, rest) = (fields.next()?, fields.next()?, fields.next()?);
     let path = rest.trim_start_matches(' ');
-    if inode == "0" || !path.starts_with('/') || is_no_package_file(path) {
+    if inode == "0" || !path.starts_with('/') || is_temporary_or_pseudo_file(path) {
         return None;
     }
-    if let Some(path) = deleted(path) {
-        return Some(Code::Deleted(path));
+    if let Some(path) = strip_deleted_suffix(path) {
+        return Some(CodeMapping::Deleted(path));
     }
     let (major, minor) = device.split_once(':')?;
-    Some(Code::There(Mapped {
+    Some(CodeMapping::NotDeleted(MappedFile {
         path,
         major: u32::from_str_radix(major, 16).ok()?,
         minor: u32::from_str_radix(minor, 16).ok()?,
@@ -55,8 +55,8 @@ fn mapping(line: &str) -> Option<Code<'_>> {
 
 /// Returns whether `path` is a temporary file, or memory that only looks like a file (shared
 /// memory, device memory, JIT code). No package owns these, and needrestart(1) ignores them too.
-fn is_no_package_file(path: &str) -> bool {
-    const BEGINNINGS: [&str; 12] = [
+fn is_temporary_or_pseudo_file(path: &str) -> bool {
+    const IGNORED_PREFIXES: [&str; 12] = [
         "/memfd:",
         "/SYSV",
         "/dev/",
@@ -70,10 +70,10 @@ fn is_no_package_file(path: &str) -> bool {
         "/run/",
         "/var/run/",
     ];
-    let path = deleted(path).unwrap_or(path);
+    let path = strip_deleted_suffix(path).unwrap_or(path);
     let name = path.rsplit('/').next().unwrap_or_default();
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    BEGINNINGS.iter().any(|beginning| path.starts_with(beginning))
+    IGNORED_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
         || name.starts_with("orcexec.")
         // An anonymous file created with `O_TMPFILE`.
         || name.strip_prefix('#').is_some_and(digits)
@@ -85,7 +85,7 @@ fn is_no_package_file(path: &str) -> bool {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "\
+    const SAMPLE_MAPS: &str = "\
 55d0c0a00000-55d0c0a02000 r--p 00000000 fe:00 261                        /usr/bin/sleep
 55d0c0a02000-55d0c0a06000 r-xp 00002000 fe:00 261                        /usr/bin/sleep
 7f1a00000000-7f1a00155000 r-xp 00028000 103:0a 4660                      /usr/lib/a b/libc.so.6
@@ -103,25 +103,27 @@ mod tests {
 ";
 
     #[test]
-    fn only_code_of_files_that_packages_bring_counts() {
-        let found: Vec<Code<'_>> = code(TEXT).collect();
-        let there = |path, major, minor, inode| Code::There(Mapped { path, major, minor, inode });
+    fn only_executable_mappings_of_package_files_are_returned() {
+        let found: Vec<CodeMapping<'_>> = parse_code_mappings(SAMPLE_MAPS).collect();
+        let not_deleted = |path, major, minor, inode| {
+            CodeMapping::NotDeleted(MappedFile { path, major, minor, inode })
+        };
         assert_eq!(
             found,
             [
-                there("/usr/bin/sleep", 0xfe, 0, 261),
-                there("/usr/lib/a b/libc.so.6", 0x103, 0xa, 4660),
-                Code::Deleted("/usr/lib/libz.so.1"),
+                not_deleted("/usr/bin/sleep", 0xfe, 0, 261),
+                not_deleted("/usr/lib/a b/libc.so.6", 0x103, 0xa, 4660),
+                CodeMapping::Deleted("/usr/lib/libz.so.1"),
             ]
         );
     }
 
     #[test]
-    fn lines_that_make_no_sense_are_passed_over() {
+    fn malformed_lines_are_skipped() {
         for line in
             ["", "x", "a r-xp", "a r-xp 0 zz 1 /x", "a r-xp 0 f:z 1 /x", "a r-xp 0 0:0 x /x"]
         {
-            assert_eq!(code(line).count(), 0, "{line}");
+            assert_eq!(parse_code_mappings(line).count(), 0, "{line}");
         }
     }
 }

@@ -11,64 +11,76 @@ use std::{
 use lockkeeper_host::{cgroup, clock};
 use rustix::fs::StatxFlags;
 
-use super::look_up::look_up;
+use super::stat::statx_cached;
 
 /// The clock ticks per second in `/proc/PID/stat`. The value is the same on all Debian
 /// architectures.
-const TICKS: u64 = 100;
+const TICKS_PER_SECOND: u64 = 100;
 /// A script that changed this soon after the process started counts as unchanged, because both
 /// timestamps are coarse.
-const TOLERANCE: Duration = Duration::from_secs(2);
+const TIMESTAMP_TOLERANCE: Duration = Duration::from_secs(2);
 /// Directories whose scripts do not come from packages. needrestart(1) ignores them too.
-const IGNORED: [&str; 4] = ["/tmp/", "/var/", "/run/", "/proc/"];
+const IGNORED_DIRS: [&str; 4] = ["/tmp/", "/var/", "/run/", "/proc/"];
 
 /// Returns the path of an interpreter's script if the script changed after the process started.
 ///
 /// Only services are checked, because users control where paths in their sessions lead. The
 /// comparison uses the ctime, because dpkg preserves the mtime that files have in the package.
-pub(super) fn changed(folder: &Path, program: &Path) -> Option<String> {
-    let letters = letters(program.file_name()?.to_str()?)?;
-    let unit = cgroup::unit(folder)?;
+pub(super) fn find_changed_script(proc_dir: &Path, program: &Path) -> Option<String> {
+    let options = interpreter_options(program.file_name()?.to_str()?)?;
+    let unit = cgroup::process_unit(proc_dir)?;
     if !unit.ends_with(".service") || unit.starts_with("user@") {
         return None;
     }
-    let line = fs::read(folder.join("cmdline")).ok()?;
-    let script = absolute(folder, script(&line, &letters)?)?;
-    if IGNORED.iter().any(|beginning| script.starts_with(beginning)) {
+    let line = fs::read(proc_dir.join("cmdline")).ok()?;
+    let script = absolute_script_path(proc_dir, find_script_argument(&line, &options)?)?;
+    if IGNORED_DIRS.iter().any(|dir| script.starts_with(dir)) {
         return None;
     }
     let inside = script.strip_prefix("/").ok()?;
-    let found = look_up(&folder.join("root").join(inside), StatxFlags::CTIME).ok()?;
-    let started = started(&fs::read_to_string(folder.join("stat")).ok()?)?;
-    let ago = clock::since_boot().checked_sub(started + TOLERANCE)?;
+    let found = statx_cached(&proc_dir.join("root").join(inside), StatxFlags::CTIME).ok()?;
+    let started = parse_start_time(&fs::read_to_string(proc_dir.join("stat")).ok()?)?;
+    let ago = clock::since_boot().checked_sub(started + TIMESTAMP_TOLERANCE)?;
     let limit = clock::wall().checked_sub(ago).ok()?;
     (found.stx_ctime.tv_sec > limit.as_second()).then(|| script.to_string_lossy().into_owned())
 }
 
 /// The short options of an interpreter that affect which argument is the script.
 #[derive(Debug, PartialEq)]
-struct Letters {
+struct InterpreterOptions {
     /// Options that are followed by inline code or a module name, so that there is no script.
-    code: &'static [u8],
+    inline_code: &'static [u8],
     /// Options that take the rest of the same argument as their value.
-    value: &'static [u8],
+    attached_value: &'static [u8],
     /// Options that take the next argument as their value if none is attached.
-    next: &'static [u8],
+    separate_value: &'static [u8],
 }
 
 /// Returns the options of a known interpreter, as documented in python(1), perlrun(1) and ruby(1).
-fn letters(program: &str) -> Option<Letters> {
+fn interpreter_options(program: &str) -> Option<InterpreterOptions> {
     let version = |byte: u8| byte.is_ascii_digit() || byte == b'.';
     match program.trim_end_matches(|letter: char| letter.is_ascii() && version(letter as u8)) {
-        "python" => Some(Letters { code: b"cm", value: b"WX", next: b"WX" }),
-        "perl" => Some(Letters { code: b"eE", value: b"0CDFIMVdilmx", next: b"I" }),
-        "ruby" => Some(Letters { code: b"e", value: b"0CEFIKTWirx", next: b"CEIr" }),
+        "python" => Some(InterpreterOptions {
+            inline_code: b"cm",
+            attached_value: b"WX",
+            separate_value: b"WX",
+        }),
+        "perl" => Some(InterpreterOptions {
+            inline_code: b"eE",
+            attached_value: b"0CDFIMVdilmx",
+            separate_value: b"I",
+        }),
+        "ruby" => Some(InterpreterOptions {
+            inline_code: b"e",
+            attached_value: b"0CEFIKTWirx",
+            separate_value: b"CEIr",
+        }),
         _ => None,
     }
 }
 
 /// Returns the script argument of an interpreter's NUL-separated command line, if there is one.
-fn script<'a>(line: &'a [u8], letters: &Letters) -> Option<&'a [u8]> {
+fn find_script_argument<'a>(line: &'a [u8], options: &InterpreterOptions) -> Option<&'a [u8]> {
     let mut words = line.split(|byte| *byte == 0).skip(1);
     loop {
         let word = words.next().filter(|word| !word.is_empty())?;
@@ -80,13 +92,15 @@ fn script<'a>(line: &'a [u8], letters: &Letters) -> Option<&'a [u8]> {
             Some(b"-check-hash-based-pycs") => drop(words.next()),
             Some(long) if long.starts_with(b"-") => {}
             Some(short) => {
-                let special =
-                    |letter: &u8| letters.code.contains(letter) || letters.value.contains(letter);
-                let Some(place) = short.iter().position(special) else { continue };
-                if letters.code.contains(&short[place]) {
+                let special = |letter: &u8| {
+                    options.inline_code.contains(letter) || options.attached_value.contains(letter)
+                };
+                let Some(position) = short.iter().position(special) else { continue };
+                if options.inline_code.contains(&short[position]) {
                     return None;
                 }
-                if place + 1 == short.len() && letters.next.contains(&short[place]) {
+                if position + 1 == short.len() && options.separate_value.contains(&short[position])
+                {
                     words.next();
                 }
             }
@@ -94,22 +108,22 @@ fn script<'a>(line: &'a [u8], letters: &Letters) -> Option<&'a [u8]> {
     }
 }
 
-fn absolute(folder: &Path, script: &[u8]) -> Option<PathBuf> {
+fn absolute_script_path(proc_dir: &Path, script: &[u8]) -> Option<PathBuf> {
     let script = PathBuf::from(std::ffi::OsString::from_vec(script.to_owned()));
     if script.is_absolute() {
         return Some(script);
     }
-    let current = fs::read_link(folder.join("cwd")).ok()?;
+    let current = fs::read_link(proc_dir.join("cwd")).ok()?;
     (!current.as_os_str().as_bytes().ends_with(b" (deleted)")).then(|| current.join(script))
 }
 
 /// Returns how long after the boot a process started, from field 22 of `/proc/PID/stat` (proc(5)).
-fn started(stat: &str) -> Option<Duration> {
+fn parse_start_time(stat: &str) -> Option<Duration> {
     // The process name in field 2 may contain any character, but no later field contains a
     // parenthesis.
     let (_, rest) = stat.rsplit_once(')')?;
     let ticks: u64 = rest.split_ascii_whitespace().nth(19)?.parse().ok()?;
-    Some(Duration::from_millis(ticks * (1000 / TICKS)))
+    Some(Duration::from_millis(ticks * (1000 / TICKS_PER_SECOND)))
 }
 
 #[cfg(test)]
@@ -117,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_script_is_found_behind_options() {
+    fn script_is_found_after_interpreter_options() {
         for (program, line, expected) in [
             ("python3.11", "python3\0/usr/bin/app\0--flag\0", Some("/usr/bin/app")),
             ("python3", "python3\0-Es\0/usr/bin/app\0", Some("/usr/bin/app")),
@@ -136,19 +150,20 @@ mod tests {
             ("perl", "perl\0-we\0sleep 9\0", None),
             ("ruby3.1", "ruby\0-r\0json\0app.rb\0", Some("app.rb")),
         ] {
-            let found = script(line.as_bytes(), &letters(program).unwrap());
+            let found =
+                find_script_argument(line.as_bytes(), &interpreter_options(program).unwrap());
             let found = found.map(|script| std::str::from_utf8(script).unwrap());
             assert_eq!(found, expected, "{line}");
         }
         for program in ["bash", "pythonette", "perlbug", "java"] {
-            assert_eq!(letters(program), None, "{program}");
+            assert_eq!(interpreter_options(program), None, "{program}");
         }
     }
 
     #[test]
-    fn the_start_is_read_behind_any_name() {
+    fn start_time_is_parsed_even_if_the_name_contains_parentheses() {
         let stat = "42 (a) b (c)) S 1 42 42 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 123456 1 1 1";
-        assert_eq!(started(stat), Some(Duration::from_millis(1_234_560)));
-        assert_eq!(started("42 (x) S 1"), None);
+        assert_eq!(parse_start_time(stat), Some(Duration::from_millis(1_234_560)));
+        assert_eq!(parse_start_time("42 (x) S 1"), None);
     }
 }

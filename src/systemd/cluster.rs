@@ -5,36 +5,36 @@ use std::{collections::BTreeSet, path::Path};
 
 use lockkeeper_core::{
     error::chain,
-    workloads::cluster::{Found, Managers},
+    workloads::cluster::{ClusterManagerUnit, ClusterManagers},
 };
 
 use super::{Systemd, SystemdError};
 
 /// This path exists once the DRBD kernel module is loaded.
-const DRBD: &str = "/sys/module/drbd";
+const DRBD_MODULE_PATH: &str = "/sys/module/drbd";
 
 impl Systemd {
     /// Detects the cluster managers on this machine. If systemd cannot be queried, the result
     /// records the error.
-    pub async fn managers(&self) -> Managers {
-        match self.found().await {
-            Ok(found) => Managers::of(&found, Path::new(DRBD).exists()),
-            Err(error) => Managers::unknown(chain(&error)),
+    pub async fn cluster_managers(&self) -> ClusterManagers {
+        match self.cluster_manager_units().await {
+            Ok(found) => ClusterManagers::detect(&found, Path::new(DRBD_MODULE_PATH).exists()),
+            Err(error) => ClusterManagers::unknown(chain(&error)),
         }
     }
 
-    async fn found(&self) -> Result<Vec<Found>, SystemdError> {
+    async fn cluster_manager_units(&self) -> Result<Vec<ClusterManagerUnit>, SystemdError> {
         let (patterns, names): (Vec<&str>, Vec<&str>) =
-            Managers::names().partition(|name| name.contains('*'));
+            ClusterManagers::service_patterns().partition(|name| name.contains('*'));
         let mut all: BTreeSet<String> = names.into_iter().map(str::to_owned).collect();
-        all.extend(self.names(&[], &patterns).await?);
+        all.extend(self.list_unit_names(&[], &patterns).await?);
         let mut found = Vec::new();
         for name in all {
-            let look = self.common_properties(&name).await?;
-            found.push(Found {
-                load: look.get("LoadState"),
-                active: look.get("ActiveState"),
-                file: look.get("UnitFileState"),
+            let properties = self.common_properties(&name).await?;
+            found.push(ClusterManagerUnit {
+                load: properties.get("LoadState"),
+                active: properties.get("ActiveState"),
+                file_state: properties.get("UnitFileState"),
                 name,
             });
         }

@@ -8,55 +8,55 @@ use tokio::{sync::mpsc, task::JoinHandle, time::Instant};
 use zbus::OwnedObjectPath;
 
 use super::{
-    Systemd, SystemdError, failed,
+    Systemd, SystemdError, call_error,
     proxies::{JobRemovedStream, ManagerProxy},
 };
 
 /// The result of a systemd job that starts or restarts a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Started {
+pub enum JobOutcome {
     /// The job succeeded. The unit is not necessarily running: its condition may have failed, or it
     /// may have exited at once.
     Done,
     /// The job ended with another result: `failed`, `dependency`, `timeout`, `canceled`, …
-    Ended(String),
+    Failed(String),
     /// systemd refused to queue the job.
     Refused(String),
     /// The job did not finish in time, and is still running.
-    Late,
+    TimedOut,
 }
 
-impl fmt::Display for Started {
+impl fmt::Display for JobOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Done => f.write_str("its systemd job is done"),
-            Self::Ended(result) => write!(f, "its systemd job ended with the result {result}"),
+            Self::Failed(result) => write!(f, "its systemd job ended with the result {result}"),
             Self::Refused(why) => write!(f, "systemd refused: {why}"),
-            Self::Late => f.write_str("its systemd job did not finish in time"),
+            Self::TimedOut => f.write_str("its systemd job did not finish in time"),
         }
     }
 }
 
 /// The object path and result of a finished job, from systemd's `JobRemoved` signal.
-type Removed = (OwnedObjectPath, String);
+type FinishedSystemdJob = (OwnedObjectPath, String);
 
 /// A subscription to systemd's `JobRemoved` signals. A separate task drains them, because hundreds
 /// of jobs may finish during a boot, and an unread stream would block every reply on the
 /// connection.
 struct JobWatch {
-    removed: mpsc::UnboundedReceiver<Removed>,
+    removed: mpsc::UnboundedReceiver<FinishedSystemdJob>,
     task: JoinHandle<()>,
 }
 
 impl JobWatch {
-    async fn begin(manager: &ManagerProxy<'_>) -> Result<Self, SystemdError> {
-        let stream = manager.receive_job_removed().await.map_err(failed("watching jobs"))?;
+    async fn subscribe(manager: &ManagerProxy<'_>) -> Result<Self, SystemdError> {
+        let stream = manager.receive_job_removed().await.map_err(call_error("watching jobs"))?;
         match manager.subscribe().await {
             Err(zbus::Error::MethodError(name, ..)) if name.ends_with(".AlreadySubscribed") => {}
-            other => other.map_err(failed("Subscribe"))?,
+            other => other.map_err(call_error("Subscribe"))?,
         }
         let (sender, removed) = mpsc::unbounded_channel();
-        Ok(Self { removed, task: tokio::spawn(collect(stream, sender)) })
+        Ok(Self { removed, task: tokio::spawn(forward_finished_jobs(stream, sender)) })
     }
 }
 
@@ -66,7 +66,10 @@ impl Drop for JobWatch {
     }
 }
 
-async fn collect(mut stream: JobRemovedStream, sender: mpsc::UnboundedSender<Removed>) {
+async fn forward_finished_jobs(
+    mut stream: JobRemovedStream,
+    sender: mpsc::UnboundedSender<FinishedSystemdJob>,
+) {
     while let Some(signal) = stream.next().await {
         let Ok(args) = signal.args() else { continue };
         if sender.send((args.job.clone(), args.result.clone())).is_err() {
@@ -82,8 +85,8 @@ impl Systemd {
         &self,
         names: &[String],
         limit: Duration,
-    ) -> Result<BTreeMap<String, Started>, SystemdError> {
-        self.run(Verb::Start, names, limit).await
+    ) -> Result<BTreeMap<String, JobOutcome>, SystemdError> {
+        self.run_jobs(UnitJobKind::Start, names, limit).await
     }
 
     /// Clears the `failed` state and the start limit of units.
@@ -102,40 +105,42 @@ impl Systemd {
         &self,
         names: &[String],
         limit: Duration,
-    ) -> Result<BTreeMap<String, Started>, SystemdError> {
-        self.run(Verb::Restart, names, limit).await
+    ) -> Result<BTreeMap<String, JobOutcome>, SystemdError> {
+        self.run_jobs(UnitJobKind::Restart, names, limit).await
     }
 
-    async fn run(
+    async fn run_jobs(
         &self,
-        verb: Verb,
+        kind: UnitJobKind,
         names: &[String],
         limit: Duration,
-    ) -> Result<BTreeMap<String, Started>, SystemdError> {
+    ) -> Result<BTreeMap<String, JobOutcome>, SystemdError> {
         let deadline = Instant::now() + limit;
         let manager = self.manager().await?;
-        let watch = JobWatch::begin(&manager).await?;
-        let mut ends = BTreeMap::new();
+        let watch = JobWatch::subscribe(&manager).await?;
+        let mut outcomes = BTreeMap::new();
         let mut jobs = Vec::new();
         for name in names {
             // Ignore errors: a unit that is not loaded or has not failed needs no reset.
             let _ = manager.reset_failed_unit(name).await;
-            let job = match verb {
-                Verb::Start => manager.start_unit(name, "replace").await,
-                Verb::Restart => manager.try_restart_unit(name, "replace").await,
+            let job = match kind {
+                UnitJobKind::Start => manager.start_unit(name, "replace").await,
+                UnitJobKind::Restart => manager.try_restart_unit(name, "replace").await,
             };
             match job {
                 Ok(job) => jobs.push((job, name.clone())),
-                Err(error) => drop(ends.insert(name.clone(), Started::Refused(chain(&error)))),
+                Err(error) => {
+                    drop(outcomes.insert(name.clone(), JobOutcome::Refused(chain(&error))))
+                }
             }
         }
-        await_jobs(watch, jobs, deadline, &mut ends).await;
-        Ok(ends)
+        await_jobs(watch, jobs, deadline, &mut outcomes).await;
+        Ok(outcomes)
     }
 }
 
 #[derive(Clone, Copy)]
-enum Verb {
+enum UnitJobKind {
     Start,
     Restart,
 }
@@ -144,15 +149,15 @@ async fn await_jobs(
     mut watch: JobWatch,
     mut jobs: Vec<(OwnedObjectPath, String)>,
     deadline: Instant,
-    ends: &mut BTreeMap<String, Started>,
+    outcomes: &mut BTreeMap<String, JobOutcome>,
 ) {
     while !jobs.is_empty() {
         let next = tokio::time::timeout_at(deadline, watch.removed.recv()).await;
         let Ok(Some((job, result))) = next else { break };
-        let end = if result == "done" { Started::Done } else { Started::Ended(result) };
+        let outcome = if result == "done" { JobOutcome::Done } else { JobOutcome::Failed(result) };
         for (_, name) in jobs.extract_if(.., |(path, _)| *path == job) {
-            ends.insert(name, end.clone());
+            outcomes.insert(name, outcome.clone());
         }
     }
-    ends.extend(jobs.into_iter().map(|(_, name)| (name, Started::Late)));
+    outcomes.extend(jobs.into_iter().map(|(_, name)| (name, JobOutcome::TimedOut)));
 }

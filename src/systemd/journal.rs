@@ -6,26 +6,26 @@ use std::time::Duration;
 use jiff::Timestamp;
 use lockkeeper_core::{
     error::chain,
-    workloads::ends::{Event, Note},
+    workloads::stop_reason::{WorkloadEvent, WorkloadEventKind},
 };
-use lockkeeper_host::command::Command;
+use lockkeeper_host::command::HostCommand;
 use serde::Deserialize;
 use tokio::time::timeout;
 use tracing::debug;
 
 use super::{Systemd, SystemdError};
 
-const READING: Duration = Duration::from_secs(20);
+const JOURNALCTL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The `MESSAGE_ID` values of systemd's messages about units (`journalctl --catalog`).
-const STARTED: &str = "39f53479d3a045ac8e11786248231fbf";
-const STOPPED: &str = "9d1aaa27d60140bd96365438aad20286";
-const DONE: &str = "7ad2d189f7e94e70a38c781354912448";
-const FAILED: &str = "d9b373ed55a64feb8242e02dbe79a49c";
+const UNIT_STARTED_ID: &str = "39f53479d3a045ac8e11786248231fbf";
+const UNIT_STOPPED_ID: &str = "9d1aaa27d60140bd96365438aad20286";
+const UNIT_SUCCEEDED_ID: &str = "7ad2d189f7e94e70a38c781354912448";
+const UNIT_FAILED_ID: &str = "d9b373ed55a64feb8242e02dbe79a49c";
 
 /// The fields that lockkeeper needs from an entry in `journalctl`'s JSON output.
 #[derive(Deserialize)]
-struct Entry {
+struct UnitJournalEntry {
     #[serde(rename = "__REALTIME_TIMESTAMP")]
     at: String,
     #[serde(rename = "MESSAGE_ID")]
@@ -40,12 +40,12 @@ impl Systemd {
     /// Returns the start, stop and failure events of `units`, oldest first, for the kernel boot
     /// with id `boot` (by default the current one). Returns no events if the journal cannot be
     /// read.
-    pub async fn notes(&self, boot: Option<&str>, units: &[String]) -> Vec<Note> {
+    pub async fn unit_events(&self, boot: Option<&str>, units: &[String]) -> Vec<WorkloadEvent> {
         if units.is_empty() {
             return Vec::new();
         }
         // Trust only entries that the service manager itself has written.
-        let (manager, field) = match self.runtime() {
+        let (manager, field) = match self.runtime_dir() {
             None => ("_PID=1", "UNIT"),
             Some(_) => ("_SYSTEMD_USER_UNIT=init.scope", "USER_UNIT"),
         };
@@ -53,21 +53,22 @@ impl Systemd {
             || "--boot".to_owned(),
             |id| format!("--boot={}", id.split('+').next().unwrap_or(id).replace('-', "")),
         );
-        let messages = [STARTED, STOPPED, DONE, FAILED].map(|id| format!("MESSAGE_ID={id}"));
-        let command = Command::new("journalctl")
+        let messages = [UNIT_STARTED_ID, UNIT_STOPPED_ID, UNIT_SUCCEEDED_ID, UNIT_FAILED_ID]
+            .map(|id| format!("MESSAGE_ID={id}"));
+        let command = HostCommand::new("journalctl")
             .args(["--quiet", "--no-pager", "--output=json"])
             .arg(format!("--output-fields=MESSAGE_ID,JOB_TYPE,{field}"))
             .args([&boot, manager])
             .args(messages)
             .args(units.iter().map(|unit| format!("{field}={unit}")));
-        match timeout(READING, command.output()).await {
-            Ok(Ok(text)) => text.lines().filter_map(note).collect(),
+        match timeout(JOURNALCTL_TIMEOUT, command.output()).await {
+            Ok(Ok(text)) => text.lines().filter_map(parse_unit_event).collect(),
             Ok(Err(error)) => {
                 debug!("cannot read unit events from the journal: {}", chain(&error));
                 Vec::new()
             }
             Err(_) => {
-                debug!("the journal did not answer within {} s", READING.as_secs());
+                debug!("the journal did not answer within {} s", JOURNALCTL_TIMEOUT.as_secs());
                 Vec::new()
             }
         }
@@ -81,29 +82,30 @@ impl Systemd {
         // Conditions are checked before the first command. Other timestamps miss `ExecStartPre=`, or move on
         // while the unit waits for its restart.
         let micros: u64 = self.common_properties(name).await.ok()?.get("ConditionTimestamp");
-        let command = Command::new("journalctl")
+        let command = HostCommand::new("journalctl")
             .args(["--quiet", "--no-pager", "--output=cat", "--boot", "--reverse"])
             .arg(format!("--lines={lines}"))
             .arg(format!("--since=@{}.{:06}", micros / 1_000_000, micros % 1_000_000))
             .arg(format!("_SYSTEMD_UNIT={name}"));
         // With `--since` but without `--reverse`, some versions print the first lines instead of the last.
-        let newest_first = timeout(READING, command.output()).await.ok()?.ok()?;
+        let newest_first = timeout(JOURNALCTL_TIMEOUT, command.output()).await.ok()?.ok()?;
         Some(newest_first.lines().rev().collect::<Vec<_>>().join("\n"))
     }
 
     /// Returns whether the stop of unit `name` at time `at` was probably caused by a dependency: a
     /// unit it is bound to has failed, or has been started again since.
-    pub async fn was_stopped_with_another(
+    pub async fn was_stopped_by_dependency(
         &self,
         name: &str,
         at: Timestamp,
     ) -> Result<bool, SystemdError> {
-        let look = self.common_properties(name).await?;
+        let properties = self.common_properties(name).await?;
         for property in ["BindsTo", "Requires", "Requisite", "PartOf", "StopPropagatedFrom"] {
-            for other in look.get::<Vec<String>>(property) {
-                let other = self.unit(&other).await?;
-                let again = other.active == "active" && other.since.is_some_and(|since| since > at);
-                if again || other.failing() {
+            for other in properties.get::<Vec<String>>(property) {
+                let other = self.read_unit(&other).await?;
+                let restarted =
+                    other.active == "active" && other.since.is_some_and(|since| since > at);
+                if restarted || other.is_failing() {
                     return Ok(true);
                 }
             }
@@ -112,18 +114,18 @@ impl Systemd {
     }
 }
 
-fn note(line: &str) -> Option<Note> {
-    let Entry { at, message, job, unit } = serde_json::from_str(line).ok()?;
+fn parse_unit_event(line: &str) -> Option<WorkloadEvent> {
+    let UnitJournalEntry { at, message, job, unit } = serde_json::from_str(line).ok()?;
     let event = match (message.as_str(), job.as_deref()) {
-        (STARTED, _) => Event::Started,
+        (UNIT_STARTED_ID, _) => WorkloadEventKind::Started,
         // A restart also logs a stop message, so check the job type.
-        (STOPPED, Some("stop")) => Event::Stopped,
-        (DONE, _) => Event::Done,
-        (FAILED, _) => Event::Failed,
+        (UNIT_STOPPED_ID, Some("stop")) => WorkloadEventKind::Stopped,
+        (UNIT_SUCCEEDED_ID, _) => WorkloadEventKind::Completed,
+        (UNIT_FAILED_ID, _) => WorkloadEventKind::Failed,
         _ => return None,
     };
     let at = Timestamp::from_microsecond(at.parse().ok()?).ok()?;
-    Some(Note { name: unit, at, event })
+    Some(WorkloadEvent { name: unit, at, kind: event })
 }
 
 #[cfg(test)]
@@ -131,16 +133,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_to_stop_is_told_from_a_restart() {
+    fn stop_request_is_distinguished_from_a_restart() {
         let line = |job: &str| {
             format!(
-                r#"{{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"1766415180123456","MESSAGE_ID":"{STOPPED}","JOB_TYPE":"{job}","UNIT":"web.service"}}"#
+                r#"{{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"1766415180123456","MESSAGE_ID":"{UNIT_STOPPED_ID}","JOB_TYPE":"{job}","UNIT":"web.service"}}"#
             )
         };
-        let stopped = note(&line("stop")).unwrap();
-        assert_eq!((stopped.name.as_str(), stopped.event), ("web.service", Event::Stopped));
+        let stopped = parse_unit_event(&line("stop")).unwrap();
+        assert_eq!(
+            (stopped.name.as_str(), stopped.kind),
+            ("web.service", WorkloadEventKind::Stopped)
+        );
         assert_eq!(stopped.at.as_microsecond(), 1_766_415_180_123_456);
-        assert_eq!(note(&line("restart")), None);
-        assert_eq!(note("-- No entries --"), None);
+        assert_eq!(parse_unit_event(&line("restart")), None);
+        assert_eq!(parse_unit_event("-- No entries --"), None);
     }
 }

@@ -3,7 +3,6 @@
 
 pub mod as_user;
 pub mod cluster;
-pub mod files;
 pub mod jobs;
 pub mod journal;
 pub mod lingering;
@@ -19,6 +18,7 @@ pub mod sessions;
 pub mod this_boot;
 mod timedate;
 pub mod transient;
+pub mod unit_files;
 mod units;
 pub mod update_link;
 
@@ -33,7 +33,7 @@ use proxies::PropertiesProxy;
 #[derive(Clone, Debug)]
 pub struct Systemd {
     bus: zbus::Connection,
-    runtime: Option<PathBuf>,
+    runtime_dir: Option<PathBuf>,
 }
 
 /// A request to systemd or logind failed.
@@ -48,30 +48,27 @@ pub enum SystemdError {
     },
     /// A unit lacks a property, or the property has an unexpected type.
     #[error("{unit} has no readable {property}")]
-    Property {
-        unit: String,
-        property: &'static str,
-    },
+    Property { unit: String, property: &'static str },
 }
 
 impl Systemd {
     /// Creates a client for the system's service manager. `bus` must be the system bus.
     #[must_use]
     pub fn new(bus: zbus::Connection) -> Self {
-        Self { bus, runtime: None }
+        Self { bus, runtime_dir: None }
     }
 
     /// Creates a client for a user's service manager, from the user's bus and runtime directory
     /// (`/run/user/1000`).
     #[must_use]
-    pub fn of_user(bus: zbus::Connection, runtime: PathBuf) -> Self {
-        Self { bus, runtime: Some(runtime) }
+    pub fn for_user(bus: zbus::Connection, runtime_dir: PathBuf) -> Self {
+        Self { bus, runtime_dir: Some(runtime_dir) }
     }
 
     /// Returns the user's runtime directory, or `None` for the system's service manager.
     #[must_use]
-    pub fn runtime(&self) -> Option<&Path> {
-        self.runtime.as_deref()
+    pub fn runtime_dir(&self) -> Option<&Path> {
+        self.runtime_dir.as_deref()
     }
 
     pub fn bus(&self) -> &zbus::Connection {
@@ -79,28 +76,32 @@ impl Systemd {
     }
 
     /// Returns a proxy for reading the properties of a D-Bus object, without caching.
-    async fn object<'p, P>(&self, service: &'static str, path: P) -> zbus::Result<PropertiesProxy<'p>>
+    async fn properties_proxy<'p, P>(
+        &self,
+        service: &'static str,
+        path: P,
+    ) -> zbus::Result<PropertiesProxy<'p>>
     where
         P: TryInto<ObjectPath<'p>>,
         P::Error: Into<zbus::Error>,
     {
-        let look = PropertiesProxy::builder(&self.bus).destination(service).path(path);
-        look.cache_properties(CacheProperties::No).build().await
+        let builder = PropertiesProxy::builder(&self.bus).destination(service).path(path);
+        builder.cache_properties(CacheProperties::No).build().await
     }
 }
 
 /// Returns a closure that wraps a D-Bus error together with the name of the failed call.
-fn failed(call: impl Into<String>) -> impl FnOnce(zbus::Error) -> SystemdError {
+fn call_error(call: impl Into<String>) -> impl FnOnce(zbus::Error) -> SystemdError {
     move |source| SystemdError::Call { call: call.into(), source }
 }
 
 /// Returns whether the last component of the D-Bus error's name is `suffix`. zbus reports the bus's
 /// standard errors as a separate variant, so both variants are checked.
-fn says(error: &zbus::Error, word: &str) -> bool {
+fn is_dbus_error(error: &zbus::Error, suffix: &str) -> bool {
     let name = match error {
         zbus::Error::MethodError(name, ..) => name.to_string(),
         zbus::Error::FDO(inner) => inner.name().to_string(),
         _ => return false,
     };
-    name.rsplit('.').next() == Some(word)
+    name.rsplit('.').next() == Some(suffix)
 }

@@ -3,46 +3,48 @@
 
 use zbus::OwnedObjectPath;
 
-use super::{Systemd, SystemdError, failed, says, units::Look};
+use super::{Systemd, SystemdError, call_error, is_dbus_error, units::PropertyMap};
 
 /// A user with lingering enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lingering {
+pub struct LingeringUser {
     pub name: String,
     pub uid: u32,
 }
 
-impl Lingering {
+impl LingeringUser {
     /// Returns the name of the system unit that runs this user's service manager.
     #[must_use]
-    pub fn manager(&self) -> String {
+    pub fn manager_unit(&self) -> String {
         format!("user@{}.service", self.uid)
     }
 }
 
 impl Systemd {
     /// Returns all users with lingering enabled except root, sorted by name.
-    pub async fn lingering(&self) -> Result<Vec<Lingering>, SystemdError> {
-        let rows = match self.login().await?.list_users().await {
-            Err(_) if self.is_without_logind().await => Vec::new(),
-            rows => rows.map_err(failed("ListUsers"))?,
+    pub async fn lingering_users(&self) -> Result<Vec<LingeringUser>, SystemdError> {
+        let rows = match self.logind_proxy().await?.list_users().await {
+            Err(_) if self.is_logind_absent().await => Vec::new(),
+            rows => rows.map_err(call_error("ListUsers"))?,
         };
         let mut found = Vec::new();
         for (uid, name, path) in rows.into_iter().filter(|(uid, ..)| *uid != 0) {
-            match self.user(&path).await {
-                Ok(look) if look.get("Linger") => found.push(Lingering { name, uid }),
+            match self.user_properties(&path).await {
+                Ok(properties) if properties.get("Linger") => {
+                    found.push(LingeringUser { name, uid })
+                }
                 Ok(_) => {}
                 // The user's last session has ended since the list was read.
-                Err(error) if says(&error, "UnknownObject") => {}
-                Err(error) => return Err(failed(format!("reading user {name}"))(error)),
+                Err(error) if is_dbus_error(&error, "UnknownObject") => {}
+                Err(error) => return Err(call_error(format!("reading user {name}"))(error)),
             }
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
     }
 
-    async fn user(&self, path: &OwnedObjectPath) -> zbus::Result<Look> {
-        let look = self.object("org.freedesktop.login1", path).await?;
-        look.get_all("org.freedesktop.login1.User").await.map(Look)
+    async fn user_properties(&self, path: &OwnedObjectPath) -> zbus::Result<PropertyMap> {
+        let proxy = self.properties_proxy("org.freedesktop.login1", path).await?;
+        proxy.get_all("org.freedesktop.login1.User").await.map(PropertyMap)
     }
 }

@@ -7,21 +7,20 @@ use lockkeeper_core::{error::chain, workloads::health::Evidence};
 use zbus::proxy::CacheProperties;
 
 use super::{
-    Systemd, SystemdError, failed,
-    proxies::{InhibitorRow, LoginProxy, ManagerProxy, BusDaemonProxy},
-    says,
+    Systemd, SystemdError, call_error, is_dbus_error,
+    proxies::{BusDaemonProxy, InhibitorRow, LoginProxy, ManagerProxy},
 };
 
 /// `SD_LOGIND_ROOT_CHECK_INHIBITORS`: honour block inhibitors even when root requests the reboot.
-const CHECK_INHIBITORS: u64 = 1;
+const CHECK_INHIBITORS_FLAG: u64 = 1;
 /// `SD_LOGIND_REBOOT_VIA_KEXEC`: reboot with kexec if a kernel is loaded, and normally otherwise.
-const KEXEC: u64 = 2;
+const KEXEC_FLAG: u64 = 2;
 /// `SD_LOGIND_SOFT_REBOOT` (systemd 254 and later).
-const SOFT_REBOOT: u64 = 4;
+const SOFT_REBOOT_FLAG: u64 = 4;
 
 /// logind's response to a reboot request.
 #[derive(Debug)]
-pub enum Rebooting {
+pub enum LogindRebootResponse {
     /// The reboot starts now, or when the delay inhibitors have finished.
     Accepted,
     /// The reboot is not possible now, for the given reason.
@@ -36,26 +35,26 @@ pub fn scheduled_shutdown() -> Option<String> {
 }
 
 impl Systemd {
-    pub(super) async fn login(&self) -> Result<LoginProxy<'_>, SystemdError> {
+    pub(super) async fn logind_proxy(&self) -> Result<LoginProxy<'_>, SystemdError> {
         LoginProxy::builder(&self.bus)
             .cache_properties(CacheProperties::No)
             .build()
             .await
-            .map_err(failed("the connection to logind"))
+            .map_err(call_error("the connection to logind"))
     }
 
     /// Checks whether any program blocks a shutdown with an inhibitor lock. Needs no privileges.
-    pub async fn inhibitors(&self) -> Evidence {
+    pub async fn check_inhibitors(&self) -> Evidence {
         match self.list_inhibitors().await {
-            Ok(rows) => evidence(&rows),
+            Ok(rows) => inhibitor_evidence(&rows),
             Err(error) => Evidence::Unknown { why: chain(&error) },
         }
     }
 
     async fn list_inhibitors(&self) -> Result<Vec<InhibitorRow>, SystemdError> {
-        match self.login().await?.list_inhibitors().await {
-            Err(_) if self.is_without_logind().await => Ok(Vec::new()),
-            rows => rows.map_err(failed("ListInhibitors")),
+        match self.logind_proxy().await?.list_inhibitors().await {
+            Err(_) if self.is_logind_absent().await => Ok(Vec::new()),
+            rows => rows.map_err(call_error("ListInhibitors")),
         }
     }
 
@@ -63,7 +62,7 @@ impl Systemd {
     /// inhibitors. Call this after a failed logind call, which would have activated an installed
     /// logind. A logind that is only restarting is recognised by the inhibitor files it left
     /// behind.
-    pub(super) async fn is_without_logind(&self) -> bool {
+    pub(super) async fn is_logind_absent(&self) -> bool {
         let owned = async {
             BusDaemonProxy::new(&self.bus).await?.name_has_owner("org.freedesktop.login1").await
         };
@@ -72,96 +71,114 @@ impl Systemd {
     }
 
     /// Starts `reboot.target` directly, as `systemctl reboot` does without logind.
-    async fn reboot_by_systemd(&self) -> Result<Rebooting, SystemdError> {
+    async fn reboot_without_logind(&self) -> Result<LogindRebootResponse, SystemdError> {
         let manager =
-            ManagerProxy::new(&self.bus).await.map_err(failed("the connection to systemd"))?;
+            ManagerProxy::new(&self.bus).await.map_err(call_error("the connection to systemd"))?;
         let started = manager.start_unit("reboot.target", "replace-irreversibly").await;
-        started.map(|_| Rebooting::Accepted).map_err(failed("starting reboot.target"))
+        started
+            .map(|_| LogindRebootResponse::Accepted)
+            .map_err(call_error("starting reboot.target"))
     }
 
     /// Asks logind for a reboot. systemd before 257 lets root override every inhibitor, so this
     /// checks the inhibitors first, and also tells logind to check them.
-    pub async fn reboot(&self) -> Result<Rebooting, SystemdError> {
-        self.leave(None).await
+    pub async fn reboot(&self) -> Result<LogindRebootResponse, SystemdError> {
+        self.request_reboot(None).await
     }
 
     /// Asks logind for a kexec reboot into the loaded kernel.
-    pub async fn reboot_by_kexec(&self) -> Result<Rebooting, SystemdError> {
-        self.leave(Some(KEXEC)).await
+    pub async fn reboot_by_kexec(&self) -> Result<LogindRebootResponse, SystemdError> {
+        self.request_reboot(Some(KEXEC_FLAG)).await
     }
 
     /// Asks logind for a soft-reboot. Use it only if [`Systemd::soft_reboot_count`] shows that
     /// systemd supports them.
-    pub async fn soft_reboot(&self) -> Result<Rebooting, SystemdError> {
-        self.leave(Some(SOFT_REBOOT)).await
+    pub async fn soft_reboot(&self) -> Result<LogindRebootResponse, SystemdError> {
+        self.request_reboot(Some(SOFT_REBOOT_FLAG)).await
     }
 
     /// Returns whether logind is preparing a reboot or shutdown. Without logind, returns whether
     /// systemd is stopping.
-    pub async fn is_leaving(&self) -> Result<bool, SystemdError> {
-        match self.login().await?.preparing_for_shutdown().await {
-            Err(_) if self.is_without_logind().await => self.is_stopping().await,
-            leaving => leaving.map_err(failed("reading PreparingForShutdown")),
+    pub async fn is_preparing_for_shutdown(&self) -> Result<bool, SystemdError> {
+        match self.logind_proxy().await?.preparing_for_shutdown().await {
+            Err(_) if self.is_logind_absent().await => self.is_stopping().await,
+            preparing => preparing.map_err(call_error("reading PreparingForShutdown")),
         }
     }
 
     /// Returns whether a reboot or shutdown is in progress, whether or not it was requested through
     /// logind.
-    pub async fn is_going_down(&self) -> Result<bool, SystemdError> {
-        match self.is_leaving().await {
+    pub async fn is_shutting_down(&self) -> Result<bool, SystemdError> {
+        match self.is_preparing_for_shutdown().await {
             Ok(true) => Ok(true),
             // logind is among the first services to stop, so ask systemd too.
-            leaving => Ok(self.is_stopping().await? || leaving?),
+            preparing => Ok(self.is_stopping().await? || preparing?),
         }
     }
 
     async fn is_stopping(&self) -> Result<bool, SystemdError> {
         let manager = ManagerProxy::new(&self.bus).await;
-        let manager = manager.map_err(failed("the connection to systemd"))?;
-        Ok(manager.system_state().await.map_err(failed("reading SystemState"))? == "stopping")
+        let manager = manager.map_err(call_error("the connection to systemd"))?;
+        Ok(manager.system_state().await.map_err(call_error("reading SystemState"))? == "stopping")
     }
 
-    async fn leave(&self, way: Option<u64>) -> Result<Rebooting, SystemdError> {
-        match self.inhibitors().await {
+    async fn request_reboot(
+        &self,
+        fast_reboot_flag: Option<u64>,
+    ) -> Result<LogindRebootResponse, SystemdError> {
+        match self.check_inhibitors().await {
             Evidence::No => {}
-            Evidence::Yes { reasons } => return Ok(Rebooting::Refused(reasons.join("; "))),
+            Evidence::Yes { reasons } => {
+                return Ok(LogindRebootResponse::Refused(reasons.join("; ")));
+            }
             Evidence::Unknown { why } => {
-                return Ok(Rebooting::Refused(format!("cannot list the shutdown inhibitors: {why}")));
+                return Ok(LogindRebootResponse::Refused(format!(
+                    "cannot list the shutdown inhibitors: {why}"
+                )));
             }
         }
-        let login = self.login().await?;
-        match request(&login, way).await {
-            Ok(()) => Ok(Rebooting::Accepted),
-            Err(error) if says(&error, "AccessDenied") => Ok(Rebooting::Refused(chain(&error))),
-            // Another request came first. If that is a shutdown, treat our request as accepted.
-            Err(error) if says(&error, "OperationInProgress") => Ok(if self.is_leaving().await? {
-                Rebooting::Accepted
-            } else {
-                Rebooting::Refused(chain(&error))
-            }),
-            Err(_) if way.is_none() && self.is_without_logind().await => {
-                self.reboot_by_systemd().await
+        let login = self.logind_proxy().await?;
+        match call_logind_reboot(&login, fast_reboot_flag).await {
+            Ok(()) => Ok(LogindRebootResponse::Accepted),
+            Err(error) if is_dbus_error(&error, "AccessDenied") => {
+                Ok(LogindRebootResponse::Refused(chain(&error)))
             }
-            Err(error) => Err(failed("Reboot")(error)),
+            // Another request came first. If that is a shutdown, treat our request as accepted.
+            Err(error) if is_dbus_error(&error, "OperationInProgress") => {
+                Ok(if self.is_preparing_for_shutdown().await? {
+                    LogindRebootResponse::Accepted
+                } else {
+                    LogindRebootResponse::Refused(chain(&error))
+                })
+            }
+            Err(_) if fast_reboot_flag.is_none() && self.is_logind_absent().await => {
+                self.reboot_without_logind().await
+            }
+            Err(error) => Err(call_error("Reboot")(error)),
         }
     }
 }
 
 /// Calls `RebootWithFlags` (systemd 246 and later), and falls back to `Reboot` on older versions.
 /// There is no fallback if `fast_reboot_flag` requests kexec or a soft-reboot.
-async fn request(login: &LoginProxy<'_>, way: Option<u64>) -> zbus::Result<()> {
-    if let Some(way) = way {
-        return login.reboot_with_flags(CHECK_INHIBITORS | way).await;
+async fn call_logind_reboot(
+    login: &LoginProxy<'_>,
+    fast_reboot_flag: Option<u64>,
+) -> zbus::Result<()> {
+    if let Some(fast_reboot_flag) = fast_reboot_flag {
+        return login.reboot_with_flags(CHECK_INHIBITORS_FLAG | fast_reboot_flag).await;
     }
-    match login.reboot_with_flags(CHECK_INHIBITORS).await {
-        Err(error) if says(&error, "UnknownMethod") || says(&error, "InvalidArgs") => {
+    match login.reboot_with_flags(CHECK_INHIBITORS_FLAG).await {
+        Err(error)
+            if is_dbus_error(&error, "UnknownMethod") || is_dbus_error(&error, "InvalidArgs") =>
+        {
             login.reboot(false).await
         }
         other => other,
     }
 }
 
-fn evidence(rows: &[InhibitorRow]) -> Evidence {
+fn inhibitor_evidence(rows: &[InhibitorRow]) -> Evidence {
     let blocks =
         |row: &&InhibitorRow| row.0.split(':').any(|what| what == "shutdown") && row.3 == "block";
     let reasons: Vec<String> = rows
@@ -181,12 +198,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_block_of_shutdown_is_a_reason() {
+    fn only_blocking_shutdown_inhibitors_count() {
         let rows =
             [row("sleep", "block"), row("shutdown", "delay"), row("shutdown:sleep", "block-weak")];
-        assert_eq!(evidence(&rows), Evidence::No);
-        assert_eq!(evidence(&[]), Evidence::No);
+        assert_eq!(inhibitor_evidence(&rows), Evidence::No);
+        assert_eq!(inhibitor_evidence(&[]), Evidence::No);
         let reasons = vec!["apt inhibits shutdown: installing".to_owned()];
-        assert_eq!(evidence(&[row("idle:shutdown", "block")]), Evidence::Yes { reasons });
+        assert_eq!(inhibitor_evidence(&[row("idle:shutdown", "block")]), Evidence::Yes { reasons });
     }
 }

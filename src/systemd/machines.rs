@@ -3,33 +3,34 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_core::workloads::boot::Machine;
+use lockkeeper_core::workloads::boot::GuestMachine;
 use zbus::{OwnedObjectPath, proxy::CacheProperties};
 
-use super::{Systemd, SystemdError, failed, proxies::MachinesProxy, says};
+use super::{Systemd, SystemdError, call_error, is_dbus_error, proxies::MachinesProxy};
 
 /// This directory has a symlink for each guest that libvirt starts automatically.
-const AUTOSTART: &str = "/etc/libvirt/qemu/autostart";
+const LIBVIRT_AUTOSTART_DIR: &str = "/etc/libvirt/qemu/autostart";
 /// If configured to, this service starts the guests that were running at shutdown.
-const GUESTS: &str = "libvirt-guests.service";
-const GUESTS_SETTINGS: [&str; 2] = ["/etc/default/libvirt-guests", "/etc/sysconfig/libvirt-guests"];
+const LIBVIRT_GUESTS_UNIT: &str = "libvirt-guests.service";
+const LIBVIRT_GUESTS_CONFIG_FILES: [&str; 2] =
+    ["/etc/default/libvirt-guests", "/etc/sysconfig/libvirt-guests"];
 
 impl Systemd {
     /// Returns the running guests that nothing would start again after a reboot. The list is empty
     /// if machined is not available.
-    pub async fn machines_by_hand(&self) -> Result<Vec<Machine>, SystemdError> {
+    pub async fn manually_started_machines(&self) -> Result<Vec<GuestMachine>, SystemdError> {
         let machined = MachinesProxy::builder(&self.bus).cache_properties(CacheProperties::No);
-        let machined = machined.build().await.map_err(failed("the connection to machined"))?;
+        let machined = machined.build().await.map_err(call_error("the connection to machined"))?;
         let rows = match machined.list_machines().await {
-            Err(error) if is_absent(&error) => return Ok(Vec::new()),
-            rows => rows.map_err(failed("ListMachines"))?,
+            Err(error) if is_machined_absent(&error) => return Ok(Vec::new()),
+            rows => rows.map_err(call_error("ListMachines"))?,
         };
         let mut found = Vec::new();
         for (name, class, service, path) in rows {
             let why = if service == "systemd-nspawn" {
                 "started by hand (systemd-nspawn)"
             } else if service.starts_with("libvirt") && class == "vm" {
-                if self.libvirt_starts(&name).await? {
+                if self.is_started_by_libvirt(&name).await? {
                     continue;
                 }
                 "libvirt does not start it at boot (virsh autostart)"
@@ -39,46 +40,47 @@ impl Systemd {
                 // Other container managers restart their own containers.
                 continue;
             };
-            match self.unit_of(&path).await {
-                Ok(unit) if !unit.ends_with(".service") => found.push(Machine { name, why }),
+            match self.machine_unit(&path).await {
+                Ok(unit) if !unit.ends_with(".service") => found.push(GuestMachine { name, why }),
                 Ok(_) => {}
                 // The machine has stopped since the list was read.
-                Err(error) if says(&error, "UnknownObject") => {}
-                Err(error) => return Err(failed(format!("reading machine {name}"))(error)),
+                Err(error) if is_dbus_error(&error, "UnknownObject") => {}
+                Err(error) => return Err(call_error(format!("reading machine {name}"))(error)),
             }
         }
         Ok(found)
     }
 
-    async fn libvirt_starts(&self, machine: &str) -> Result<bool, SystemdError> {
-        if is_autostarted(Path::new(AUTOSTART), machine) {
+    async fn is_started_by_libvirt(&self, machine: &str) -> Result<bool, SystemdError> {
+        if is_autostarted(Path::new(LIBVIRT_AUTOSTART_DIR), machine) {
             return Ok(true);
         }
-        let mut told = GUESTS_SETTINGS.iter().filter_map(|path| fs::read_to_string(path).ok());
-        let starts = told.any(|text| text.lines().any(|line| line.trim() == "ON_BOOT=start"));
-        Ok(starts && self.unit(GUESTS).await?.active == "active")
+        let mut configs =
+            LIBVIRT_GUESTS_CONFIG_FILES.iter().filter_map(|path| fs::read_to_string(path).ok());
+        let starts = configs.any(|text| text.lines().any(|line| line.trim() == "ON_BOOT=start"));
+        Ok(starts && self.read_unit(LIBVIRT_GUESTS_UNIT).await?.active == "active")
     }
 
-    async fn unit_of(&self, path: &OwnedObjectPath) -> zbus::Result<String> {
-        let look = self.object("org.freedesktop.machine1", path).await?;
-        look.get("org.freedesktop.machine1.Machine", "Unit").await?.try_into()
+    async fn machine_unit(&self, path: &OwnedObjectPath) -> zbus::Result<String> {
+        let proxy = self.properties_proxy("org.freedesktop.machine1", path).await?;
+        proxy.get("org.freedesktop.machine1.Machine", "Unit").await?.try_into()
     }
 }
 
 /// Returns whether the error means that machined is not installed or is masked.
-fn is_absent(error: &zbus::Error) -> bool {
-    let words = ["ServiceUnknown", "NameHasNoOwner", "UnitMasked", "NoSuchUnit"];
-    words.into_iter().any(|word| says(error, word))
+fn is_machined_absent(error: &zbus::Error) -> bool {
+    let names = ["ServiceUnknown", "NameHasNoOwner", "UnitMasked", "NoSuchUnit"];
+    names.into_iter().any(|name| is_dbus_error(error, name))
 }
 
 /// Returns whether libvirt autostarts the guest that machined calls `machine`. machined's name
 /// looks like `qemu-3-shop`: it omits characters that are invalid in host names, and may be
 /// truncated.
-fn is_autostarted(folder: &Path, machine: &str) -> bool {
+fn is_autostarted(dir: &Path, machine: &str) -> bool {
     let letters =
         |text: &str| -> String { text.chars().filter(char::is_ascii_alphanumeric).collect() };
     let name = letters(machine.splitn(3, '-').last().unwrap_or_default());
-    let entries = fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
+    let entries = fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok);
     let mut guests = entries
         .filter_map(|entry| Some(letters(entry.file_name().to_str()?.strip_suffix(".xml")?)));
     guests.any(|guest| guest == name || (machine.len() >= 60 && guest.starts_with(&name)))
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_that_libvirt_starts_is_known_by_the_name_of_its_machine() {
+    fn autostarted_libvirt_guest_is_matched_by_its_machined_name() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("shop_db-1.xml"), "").unwrap();
         for (machine, expected) in

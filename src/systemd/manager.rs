@@ -5,36 +5,36 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Systemd, SystemdError, failed, says};
+use super::{Systemd, SystemdError, call_error, is_dbus_error};
 
 /// How often systemd is polled while waiting for units to stop or for a re-execution to finish.
-const EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Systemd {
     /// Makes systemd reload all unit files (`systemctl daemon-reload`).
     pub async fn reload(&self) -> Result<(), SystemdError> {
-        self.manager().await?.reload().await.map_err(failed("Reload"))
+        self.manager().await?.reload().await.map_err(call_error("Reload"))
     }
 
     /// Asks systemd to stop a unit, without waiting for it to stop.
     pub async fn stop(&self, unit: &str) -> Result<(), SystemdError> {
         let stopped = self.manager().await?.stop_unit(unit, "replace").await;
-        stopped.map(drop).map_err(failed(format!("StopUnit {unit}")))
+        stopped.map(drop).map_err(call_error(format!("StopUnit {unit}")))
     }
 
     /// Stops the running units that match `pattern`, and waits until they have ended. systemd kills a unit after
     /// its `TimeoutStopSec=`.
     pub async fn stop_matching(&self, pattern: &str) -> Result<(), SystemdError> {
-        for unit in self.names(&["activating", "active"], &[pattern]).await? {
+        for unit in self.list_unit_names(&["activating", "active"], &[pattern]).await? {
             // A transient unit that has just ended is unknown to systemd.
             if let Err(error) = self.stop(&unit).await
-                && !self.names(&["activating", "active"], &[&unit]).await?.is_empty()
+                && !self.list_unit_names(&["activating", "active"], &[&unit]).await?.is_empty()
             {
                 return Err(error);
             }
         }
-        while !self.names(&["deactivating"], &[pattern]).await?.is_empty() {
-            sleep(EVERY).await;
+        while !self.list_unit_names(&["deactivating"], &[pattern]).await?.is_empty() {
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -44,15 +44,16 @@ impl Systemd {
     pub async fn reexecute(&self, limit: Duration) -> Result<(), SystemdError> {
         let deadline = Instant::now() + limit;
         match self.manager().await?.reexecute().await {
-            Err(error) if says(&error, "NoReply") || says(&error, "Disconnected") => {}
+            Err(error)
+                if is_dbus_error(&error, "NoReply") || is_dbus_error(&error, "Disconnected") => {}
             // systemd does not reply to `Reexecute`, as its manual documents.
-            other => other.map_err(failed("Reexecute"))?,
+            other => other.map_err(call_error("Reexecute"))?,
         }
         loop {
-            match self.state().await {
+            match self.system_state().await {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() >= deadline => return Err(error),
-                Err(_) => sleep(EVERY).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
     }

@@ -13,23 +13,23 @@ use tokio::time::{Instant, sleep};
 use zbus::{Connection, Fd, OwnedObjectPath, Variant};
 
 use super::{
-    proxies::{PropertiesProxy, ManagerProxy},
+    proxies::{ManagerProxy, PropertiesProxy},
     transient::{self, TransientError},
 };
 
 /// The time between SIGTERM and SIGKILL when the unit is stopped.
-const STOPPING: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra time after the unit's timeout for systemd to stop the unit and report the result.
-const LEEWAY: Duration = Duration::from_secs(30);
+const TIMEOUT_GRACE: Duration = Duration::from_secs(30);
 /// The syslog(3) priority for warnings.
 const LOG_WARNING: i32 = 4;
 /// The interval between polls of the unit starts at this value, and doubles up to the maximum.
-const FIRST_LOOK: Duration = Duration::from_millis(10);
-const LAST_LOOK: Duration = Duration::from_millis(500);
+const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A program to run in a transient one-shot unit.
 #[derive(Debug)]
-pub struct Oneshot<'a> {
+pub struct OneshotSpec<'a> {
     /// The unit name. Only one unit with a given name can exist at a time.
     pub name: &'a str,
     /// The unit's `Description=`.
@@ -47,9 +47,9 @@ pub struct Oneshot<'a> {
 
 /// How a one-shot unit ended, as reported by systemd.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Result {
+pub struct OneshotExit {
     /// The unit's `Result` property: `success`, `exit-code`, `signal`, `timeout`, …
-    pub word: String,
+    pub result: String,
     /// The exit status of the main process.
     pub status: i32,
     /// The signal that killed the main process, if any.
@@ -64,16 +64,11 @@ pub enum OneshotError {
     Systemd(#[from] TransientError),
     /// The pipe for the program's output, or the memory file for its input, could not be created.
     #[error("cannot set up the input and output of {unit}")]
-    Io {
-        unit: String,
-        source: io::Error,
-    },
+    Io { unit: String, source: io::Error },
     /// An earlier run of the unit did not end in time, or systemd did not report the end of this
     /// run.
     #[error("{unit} has not ended in time")]
-    Stuck {
-        unit: String,
-    },
+    Stuck { unit: String },
 }
 
 impl OneshotError {
@@ -89,50 +84,50 @@ impl OneshotError {
 /// first. A unit that has ended is removed. Callers must not run the same unit name concurrently.
 pub async fn run(
     bus: &Connection,
-    oneshot: &Oneshot<'_>,
+    oneshot: &OneshotSpec<'_>,
     input: &[u8],
     output: PipeWriter,
-) -> std::result::Result<Result, OneshotError> {
-    let input = in_memory(input).map_err(OneshotError::io(oneshot.name))?;
-    run_with(bus, oneshot, input, output).await
+) -> std::result::Result<OneshotExit, OneshotError> {
+    let input = input_memfd(input).map_err(OneshotError::io(oneshot.name))?;
+    run_with_stdin_fd(bus, oneshot, input, output).await
 }
 
 /// Like [`run`], but takes an open file descriptor as the standard input.
-pub(crate) async fn run_with(
+pub(crate) async fn run_with_stdin_fd(
     bus: &Connection,
-    oneshot: &Oneshot<'_>,
+    oneshot: &OneshotSpec<'_>,
     input: Option<OwnedFd>,
     output: PipeWriter,
-) -> std::result::Result<Result, OneshotError> {
-    let unit = Unit::new(bus, oneshot.name).await?;
-    let properties = properties(oneshot, input, OwnedFd::from(output));
-    let mut looks = Looks::within(oneshot.limit + LEEWAY);
+) -> std::result::Result<OneshotExit, OneshotError> {
+    let unit = OneshotHandle::new(bus, oneshot.name).await?;
+    let properties = unit_properties(oneshot, input, OwnedFd::from(output));
+    let mut poller = UnitPoller::with_timeout(oneshot.limit + TIMEOUT_GRACE);
     loop {
         match unit.manager.start_transient_unit(oneshot.name, "fail", &properties, &[]).await {
             Ok(_) => break,
             Err(zbus::Error::MethodError(error, ..)) if error.ends_with(".UnitExists") => {
-                unit.clear_if_ended().await?;
+                unit.remove_if_ended().await?;
             }
-            Err(source) => return Err(unit.failed("run")(source)),
+            Err(source) => return Err(unit.wrap_error("run")(source)),
         }
-        looks.pause(&unit).await?;
+        poller.wait(&unit).await?;
     }
     // Close our copies of the pipe's write end, or the reader would never see end of file.
     drop(properties);
-    let mut looks = Looks::within(oneshot.limit + LEEWAY);
+    let mut poller = UnitPoller::with_timeout(oneshot.limit + TIMEOUT_GRACE);
     let result = loop {
         if let Some(result) = unit.result().await? {
             break result;
         }
-        looks.pause(&unit).await?;
+        poller.wait(&unit).await?;
     };
-    unit.clear().await;
+    unit.remove().await;
     Ok(result)
 }
 
 /// Puts `input` into a memory file, which stays readable even if this process exits. Returns `None`
 /// for empty input.
-pub(crate) fn in_memory(input: &[u8]) -> io::Result<Option<OwnedFd>> {
+pub(crate) fn input_memfd(input: &[u8]) -> io::Result<Option<OwnedFd>> {
     if input.is_empty() {
         return Ok(None);
     }
@@ -142,8 +137,8 @@ pub(crate) fn in_memory(input: &[u8]) -> io::Result<Option<OwnedFd>> {
     Ok(Some(file.into()))
 }
 
-fn properties<'a>(
-    oneshot: &Oneshot<'a>,
+fn unit_properties<'a>(
+    oneshot: &OneshotSpec<'a>,
     input: Option<OwnedFd>,
     output: OwnedFd,
 ) -> Vec<(&'static str, Variant<'a>)> {
@@ -154,10 +149,10 @@ fn properties<'a>(
         ("Type", "oneshot".into()),
         // Keep the unit loaded after it exits, so that its result can be read.
         ("RemainAfterExit", true.into()),
-        ("ExecStart", transient::command(program, arguments)),
+        ("ExecStart", transient::exec_start_property(program, arguments)),
         ("Environment", oneshot.environment.to_vec().into()),
         ("TimeoutStartUSec", usec(oneshot.limit).into()),
-        ("TimeoutStopUSec", usec(STOPPING).into()),
+        ("TimeoutStopUSec", usec(STOP_TIMEOUT).into()),
         // Suppress systemd's routine start and finish messages. The caller logs the outcome.
         ("LogLevelMax", LOG_WARNING.into()),
     ];
@@ -165,7 +160,7 @@ fn properties<'a>(
         properties.push(("StandardInputFileDescriptor", Fd::from(input).into()));
     }
     if let Some(user) = oneshot.user {
-        properties.extend(fence(user));
+        properties.extend(sandbox_properties(user));
     } else if let Ok(copy) = output.try_clone() {
         properties.push(("StandardErrorFileDescriptor", Fd::from(copy).into()));
     }
@@ -175,7 +170,7 @@ fn properties<'a>(
 
 /// Returns the unit properties that run a process as `user` in a read-only sandbox with resource
 /// limits.
-fn fence(user: u32) -> [(&'static str, Variant<'static>); 10] {
+fn sandbox_properties(user: u32) -> [(&'static str, Variant<'static>); 10] {
     [
         ("User", user.to_string().into()),
         // If both streams had the same type, systemd would send standard error to the standard
@@ -193,37 +188,40 @@ fn fence(user: u32) -> [(&'static str, Variant<'static>); 10] {
 }
 
 /// A handle for polling and removing a transient unit.
-struct Unit<'a> {
+struct OneshotHandle<'a> {
     name: &'a str,
     bus: &'a Connection,
     manager: ManagerProxy<'a>,
 }
 
-impl<'a> Unit<'a> {
+impl<'a> OneshotHandle<'a> {
     async fn new(bus: &'a Connection, name: &'a str) -> std::result::Result<Self, OneshotError> {
-        Ok(Self { name, bus, manager: transient::manager(bus, "run", name).await? })
+        Ok(Self { name, bus, manager: transient::manager_proxy(bus, "run", name).await? })
     }
 
-    fn failed(&self, what: &'static str) -> impl FnOnce(zbus::Error) -> OneshotError + use<'a> {
+    fn wrap_error(
+        &self,
+        action: &'static str,
+    ) -> impl FnOnce(zbus::Error) -> OneshotError + use<'a> {
         let unit = self.name;
-        move |source| transient::failed(what, unit, source).into()
+        move |source| transient::transient_error(action, unit, source).into()
     }
 
-    async fn look(&self) -> std::result::Result<PropertiesProxy<'a>, OneshotError> {
+    async fn properties_proxy(&self) -> std::result::Result<PropertiesProxy<'a>, OneshotError> {
         // `LoadUnit` returns an object path even if the unit does not exist.
         let path: OwnedObjectPath =
-            self.manager.load_unit(self.name).await.map_err(self.failed("show"))?;
+            self.manager.load_unit(self.name).await.map_err(self.wrap_error("show"))?;
         let proxy = PropertiesProxy::builder(self.bus).path(path).build().await;
-        proxy.map_err(self.failed("show"))
+        proxy.map_err(self.wrap_error("show"))
     }
 
     /// Returns the unit's state (`active`, `failed` or `inactive`) once it has finished, or `None`
     /// while it is running or queued.
-    async fn rest(
+    async fn final_state(
         &self,
-        look: &PropertiesProxy<'_>,
+        proxy: &PropertiesProxy<'_>,
     ) -> std::result::Result<Option<String>, OneshotError> {
-        let get = async |property| look.get("org.freedesktop.systemd1.Unit", property).await;
+        let get = async |property| proxy.get("org.freedesktop.systemd1.Unit", property).await;
         let read = async {
             // Read the job before the state: the job exists until the unit has reached its final
             // state.
@@ -231,66 +229,66 @@ impl<'a> Unit<'a> {
             let state: String = get("ActiveState").await?.try_into()?;
             zbus::Result::Ok((job == 0).then_some(state))
         };
-        let rest = read.await.map_err(self.failed("show"))?;
-        Ok(rest.filter(|state| matches!(&**state, "active" | "failed" | "inactive")))
+        let idle_state = read.await.map_err(self.wrap_error("show"))?;
+        Ok(idle_state.filter(|state| matches!(&**state, "active" | "failed" | "inactive")))
     }
 
     /// Returns how the unit ended, or `None` while it is running.
-    async fn result(&self) -> std::result::Result<Option<Result>, OneshotError> {
-        let look = self.look().await?;
-        let Some(state) = self.rest(&look).await? else { return Ok(None) };
+    async fn result(&self) -> std::result::Result<Option<OneshotExit>, OneshotError> {
+        let proxy = self.properties_proxy().await?;
+        let Some(state) = self.final_state(&proxy).await? else { return Ok(None) };
         if state == "inactive" {
             // The unit was stopped and unloaded, so its result can no longer be read.
-            let word = "stopped".to_owned();
-            return Ok(Some(Result { word, status: 0, signal: None }));
+            let result = "stopped".to_owned();
+            return Ok(Some(OneshotExit { result, status: 0, signal: None }));
         }
-        let get = async |property| look.get("org.freedesktop.systemd1.Service", property).await;
+        let get = async |property| proxy.get("org.freedesktop.systemd1.Service", property).await;
         let read = async {
-            let word: String = get("Result").await?.try_into()?;
+            let result: String = get("Result").await?.try_into()?;
             let code: i32 = get("ExecMainCode").await?.try_into()?;
             let status: i32 = get("ExecMainStatus").await?.try_into()?;
-            zbus::Result::Ok((word, code, status))
+            zbus::Result::Ok((result, code, status))
         };
-        let (word, code, status) = read.await.map_err(self.failed("show"))?;
+        let (result, code, status) = read.await.map_err(self.wrap_error("show"))?;
         // waitid(2): 1 is CLD_EXITED, 2 CLD_KILLED, 3 CLD_DUMPED.
         let signal = matches!(code, 2 | 3).then_some(status);
-        Ok(Some(Result { word, status, signal }))
+        Ok(Some(OneshotExit { result, status, signal }))
     }
 
     /// Removes the unit of an earlier run, unless it is still running.
-    async fn clear_if_ended(&self) -> std::result::Result<(), OneshotError> {
-        if self.rest(&self.look().await?).await?.is_some() {
-            self.clear().await;
+    async fn remove_if_ended(&self) -> std::result::Result<(), OneshotError> {
+        if self.final_state(&self.properties_proxy().await?).await?.is_some() {
+            self.remove().await;
         }
         Ok(())
     }
 
     /// Stops the unit's remaining processes, and makes systemd unload it. Errors are ignored,
     /// because systemd returns one when there is nothing to do.
-    async fn clear(&self) {
+    async fn remove(&self) {
         let _ = self.manager.stop_unit(self.name, "replace").await;
         let _ = self.manager.reset_failed_unit(self.name).await;
     }
 }
 
 /// Paces the polling of a unit with exponential back-off, until a deadline.
-struct Looks {
+struct UnitPoller {
     deadline: Instant,
-    pause: Duration,
+    interval: Duration,
 }
 
-impl Looks {
-    fn within(limit: Duration) -> Self {
-        Self { deadline: Instant::now() + limit, pause: FIRST_LOOK }
+impl UnitPoller {
+    fn with_timeout(limit: Duration) -> Self {
+        Self { deadline: Instant::now() + limit, interval: INITIAL_POLL_INTERVAL }
     }
 
-    async fn pause(&mut self, unit: &Unit<'_>) -> std::result::Result<(), OneshotError> {
+    async fn wait(&mut self, unit: &OneshotHandle<'_>) -> std::result::Result<(), OneshotError> {
         if Instant::now() >= self.deadline {
-            unit.clear().await;
+            unit.remove().await;
             return Err(OneshotError::Stuck { unit: unit.name.to_owned() });
         }
-        sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(LAST_LOOK);
+        sleep(self.interval).await;
+        self.interval = (self.interval * 2).min(MAX_POLL_INTERVAL);
         Ok(())
     }
 }
@@ -303,7 +301,7 @@ mod tests {
 
     #[tokio::test]
     async fn every_property_has_the_type_systemd_expects() {
-        let oneshot = Oneshot {
+        let oneshot = OneshotSpec {
             name: "x.service",
             description: "x",
             argv: &["/bin/x", "a"],
@@ -312,8 +310,8 @@ mod tests {
             user: None,
         };
         let (_reader, writer) = io::pipe().unwrap();
-        let input = in_memory(b"text").unwrap();
-        let found = transient::types(properties(&oneshot, input, writer.into()));
+        let input = input_memfd(b"text").unwrap();
+        let found = transient::property_signatures(unit_properties(&oneshot, input, writer.into()));
         let expected = [
             ("Description", "s"),
             ("Type", "s"),
@@ -331,8 +329,8 @@ mod tests {
     }
 
     #[test]
-    fn a_users_process_has_a_fence_and_does_not_write_its_errors_into_the_answer() {
-        let oneshot = Oneshot {
+    fn user_process_is_sandboxed_and_keeps_stderr_out_of_its_output() {
+        let oneshot = OneshotSpec {
             name: "x.service",
             description: "x",
             argv: &["/bin/x"],
@@ -341,7 +339,7 @@ mod tests {
             user: Some(1000),
         };
         let (_reader, writer) = io::pipe().unwrap();
-        let found = transient::types(properties(&oneshot, None, writer.into()));
+        let found = transient::property_signatures(unit_properties(&oneshot, None, writer.into()));
         let has = |name: &str, kind: &str| found.iter().any(|(n, k)| *n == name && k == kind);
         for (name, kind) in [
             ("User", "s"),
@@ -362,10 +360,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_be_read_is_read_from_its_beginning() {
+    fn input_memfd_is_rewound() {
         let mut text = String::new();
-        File::from(in_memory(b"text").unwrap().unwrap()).read_to_string(&mut text).unwrap();
+        File::from(input_memfd(b"text").unwrap().unwrap()).read_to_string(&mut text).unwrap();
         assert_eq!(text, "text");
-        assert!(in_memory(b"").unwrap().is_none());
+        assert!(input_memfd(b"").unwrap().is_none());
     }
 }

@@ -3,17 +3,17 @@
 
 use std::{io, os::fd::OwnedFd, time::Duration};
 
-use lockkeeper_host::command::own_program;
+use lockkeeper_host::command::own_executable;
 use zbus::Connection;
 
 use crate::{
     oneshot::OneshotError,
-    scripts::{self, Ended, Order},
+    scripts::{self, ScriptResult, ScriptSpec},
 };
 
 /// The executor's subcommand could not be run, or its result could not be read.
 #[derive(Debug, thiserror::Error)]
-pub enum OwnUnitError {
+pub enum ExecutorUnitError {
     #[error("cannot find the executor's own executable")]
     Program(#[source] io::Error),
     #[error(transparent)]
@@ -22,7 +22,7 @@ pub enum OwnUnitError {
 
 /// A subcommand of `lockkeeper-executor` to run in its own transient unit.
 #[derive(Clone, Copy, Debug)]
-pub struct OwnUnit<'a> {
+pub struct ExecutorUnit<'a> {
     /// The unit name. A second run with the same name waits for the first to end.
     pub unit: &'a str,
     /// The unit's `Description=`.
@@ -33,15 +33,15 @@ pub struct OwnUnit<'a> {
     pub limit: Duration,
 }
 
-impl OwnUnit<'_> {
+impl ExecutorUnit<'_> {
     /// Runs the subcommand to completion, with `input` as its standard input if given.
     pub async fn run(
         self,
         bus: &Connection,
         input: Option<OwnedFd>,
-    ) -> Result<Ended, OwnUnitError> {
-        let program = own_program().map_err(OwnUnitError::Program)?;
-        let order = Order {
+    ) -> Result<ScriptResult, ExecutorUnitError> {
+        let program = own_executable().map_err(ExecutorUnitError::Program)?;
+        let spec = ScriptSpec {
             unit: self.unit,
             description: self.description,
             program: &program,
@@ -50,6 +50,6 @@ impl OwnUnit<'_> {
             input: &[],
             limit: self.limit,
         };
-        Ok(scripts::run_with(bus, &order, input).await?)
+        Ok(scripts::run_with_stdin_fd(bus, &spec, input).await?)
     }
 }

@@ -14,35 +14,35 @@ use std::{
 
 use lockkeeper_config::duration::{self, DurationError};
 use lockkeeper_core::workloads::{
-    restore_policy::{RestorePolicy, shown},
-    unit::Unit,
+    restore_policy::{RestorePolicy, escape_for_message},
+    unit::SystemdUnit,
 };
 use rustix::process::geteuid;
 
-const LABELS: &str = "lockkeeper.";
+const LABEL_PREFIX: &str = "lockkeeper.";
 /// At most this many `lockkeeper.` labels of a container are parsed. Only two are valid.
-const MOST_LABELS: usize = 16;
+const MAX_LABELS: usize = 16;
 /// Length limit for the text of a health timeout.
-const LONGEST_LIMIT: usize = 64;
+const MAX_TIMEOUT_TEXT_LEN: usize = 64;
 /// The unit file section that holds lockkeeper's settings.
-const SECTION: &str = "[X-Lockkeeper]";
-const LONGEST: u64 = 1 << 20;
+const UNIT_FILE_SECTION: &str = "[X-Lockkeeper]";
+const MAX_UNIT_FILE_BYTES: u64 = 1 << 20;
 
 /// Parses the restore policy from a container's labels.
 #[must_use]
-pub fn of_labels<S>(container: &str, labels: &HashMap<String, String, S>) -> RestorePolicy {
+pub fn from_labels<S>(container: &str, labels: &HashMap<String, String, S>) -> RestorePolicy {
     let mut restore_policy = RestorePolicy::default();
-    let mut ours: Vec<_> = labels.iter().filter(|(key, _)| key.starts_with(LABELS)).collect();
+    let mut ours: Vec<_> = labels.iter().filter(|(key, _)| key.starts_with(LABEL_PREFIX)).collect();
     ours.sort();
-    for (key, value) in ours.into_iter().take(MOST_LABELS) {
-        match key.trim_start_matches(LABELS) {
-            "restore" => restore_policy.take_restore(container, key, value),
+    for (key, value) in ours.into_iter().take(MAX_LABELS) {
+        match key.trim_start_matches(LABEL_PREFIX) {
+            "restore" => restore_policy.set_restore_mode(container, key, value),
             "health-timeout" => {
-                restore_policy.take_health_timeout(container, key, value, limit(value));
+                restore_policy.set_health_timeout(container, key, value, parse_timeout(value));
             }
             _ => restore_policy
-                .doubts
-                .push(format!("{container}: unknown label {}", shown(key))),
+                .warnings
+                .push(format!("{container}: unknown label {}", escape_for_message(key))),
         }
     }
     restore_policy
@@ -51,25 +51,25 @@ pub fn of_labels<S>(container: &str, labels: &HashMap<String, String, S>) -> Res
 /// Parses the restore policy from a unit's files, where later files override earlier ones. A file
 /// that is writable by anyone but root is skipped with a warning.
 #[must_use]
-pub(crate) fn of_unit(unit: &Unit) -> RestorePolicy {
+pub(crate) fn from_unit_files(unit: &SystemdUnit) -> RestorePolicy {
     let mut restore_policy = RestorePolicy::default();
-    for file in &unit.settings {
-        match read(Path::new(file)) {
-            Ok(text) => take(&mut restore_policy, &unit.name, &text),
+    for file in &unit.config_files {
+        match read_trusted_unit_file(Path::new(file)) {
+            Ok(text) => apply_unit_file(&mut restore_policy, &unit.name, &text),
             // The file may have been removed since systemd loaded it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                restore_policy.doubts.push(format!("{}: ignoring {file}: {error}", unit.name));
+                restore_policy.warnings.push(format!("{}: ignoring {file}: {error}", unit.name));
             }
         }
     }
     restore_policy
 }
 
-fn read(path: &Path) -> io::Result<String> {
+fn read_trusted_unit_file(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     let meta = file.metadata()?;
-    if !meta.is_file() || meta.len() > LONGEST {
+    if !meta.is_file() || meta.len() > MAX_UNIT_FILE_BYTES {
         // A masked unit is a symlink to /dev/null.
         return if meta.is_file() {
             Err(io::ErrorKind::FileTooLarge.into())
@@ -84,31 +84,39 @@ fn read(path: &Path) -> io::Result<String> {
         return Err(io::Error::other("it is writable by users other than root"));
     }
     let mut text = Vec::new();
-    file.take(LONGEST).read_to_end(&mut text)?;
+    file.take(MAX_UNIT_FILE_BYTES).read_to_end(&mut text)?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Applies the `[X-Lockkeeper]` section of one unit file to `restore_policy`. An empty value resets
 /// the setting.
-fn take(restore_policy: &mut RestorePolicy, unit: &str, text: &str) {
-    let mut ours = false;
+fn apply_unit_file(restore_policy: &mut RestorePolicy, unit: &str, text: &str) {
+    let mut in_section = false;
     for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
-            ours = line == SECTION;
+            in_section = line == UNIT_FILE_SECTION;
             continue;
         }
-        let Some((key, value)) = line.split_once('=').filter(|_| ours && !is_comment(line)) else {
+        let Some((key, value)) = line.split_once('=').filter(|_| in_section && !is_comment(line))
+        else {
             continue;
         };
         match (key.trim_end(), value.trim_start()) {
             ("Restore", "") => restore_policy.restore = None,
             ("HealthTimeout", "") => restore_policy.health_timeout = None,
-            ("Restore", value) => restore_policy.take_restore(unit, "Restore", value),
+            ("Restore", value) => restore_policy.set_restore_mode(unit, "Restore", value),
             ("HealthTimeout", value) => {
-                restore_policy.take_health_timeout(unit, "HealthTimeout", value, limit(value));
+                restore_policy.set_health_timeout(
+                    unit,
+                    "HealthTimeout",
+                    value,
+                    parse_timeout(value),
+                );
             }
             (key, _) => {
-                restore_policy.doubts.push(format!("{unit}: unknown key {key}= in {SECTION}"));
+                restore_policy
+                    .warnings
+                    .push(format!("{unit}: unknown key {key}= in {UNIT_FILE_SECTION}"));
             }
         }
     }
@@ -118,39 +126,43 @@ fn is_comment(line: &str) -> bool {
     line.starts_with(['#', ';'])
 }
 
-fn limit(value: &str) -> Result<Duration, DurationError> {
+fn parse_timeout(value: &str) -> Result<Duration, DurationError> {
     // Reject long values first, because parse errors quote their input.
-    if value.len() > LONGEST_LIMIT { Err(DurationError::TooLong) } else { duration::parse(value) }
+    if value.len() > MAX_TIMEOUT_TEXT_LEN {
+        Err(DurationError::TooLong)
+    } else {
+        duration::parse(value)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt};
 
-    use lockkeeper_core::workloads::restore_policy::Restore;
+    use lockkeeper_core::workloads::restore_policy::RestoreMode;
 
     use super::*;
 
     fn labels(list: &[(&str, &str)]) -> RestorePolicy {
         let map: HashMap<_, _> =
             list.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        of_labels("container db (docker)", &map)
+        from_labels("container db (docker)", &map)
     }
 
     #[test]
-    fn labels_are_read_and_a_misspelt_one_is_named() {
+    fn labels_are_parsed_and_a_misspelt_one_is_reported() {
         let restore_policy = labels(&[
             ("lockkeeper.restore", "best-effort"),
             ("lockkeeper.health-timeout", "1m 30s"),
             ("org.example.lockkeeper.restore", "no"),
         ]);
-        assert_eq!(restore_policy.restore, Some(Restore::BestEffort));
+        assert_eq!(restore_policy.restore, Some(RestoreMode::BestEffort));
         assert_eq!(restore_policy.health_timeout, Some(Duration::from_secs(90)));
-        assert!(restore_policy.doubts.is_empty());
+        assert!(restore_policy.warnings.is_empty());
         let wrong = labels(&[("lockkeeper.restor", "no"), ("lockkeeper.health-timeout", "90")]);
-        assert_eq!(wrong.restore(), Restore::Required);
+        assert_eq!(wrong.effective_mode(), RestoreMode::Required);
         assert_eq!(
-            wrong.doubts,
+            wrong.warnings,
             [
                 "container db (docker): lockkeeper.health-timeout=90 has no unit after 90: it counts as not set",
                 "container db (docker): unknown label lockkeeper.restor",
@@ -159,59 +171,59 @@ mod tests {
     }
 
     #[test]
-    fn labels_without_end_are_not_repeated() {
+    fn warnings_about_labels_are_limited_in_number_and_length() {
         let many: Vec<(String, String)> =
             (0..1000).map(|n| (format!("lockkeeper.{n}"), "x".repeat(9000))).collect();
         let long = "9".repeat(100_000);
         let mut map: HashMap<String, String> = many.into_iter().collect();
         map.insert("lockkeeper.".to_owned() + &"k".repeat(100_000), String::new());
-        assert_eq!(of_labels("container db (docker)", &map).doubts.len(), MOST_LABELS);
+        assert_eq!(from_labels("container db (docker)", &map).warnings.len(), MAX_LABELS);
         let restore_policy =
             labels(&[("lockkeeper.health-timeout", &long), ("lockkeeper.restore", &long)]);
         assert!(
-            restore_policy.doubts.len() == 2
-                && restore_policy.doubts.iter().all(|doubt| doubt.len() < 300)
+            restore_policy.warnings.len() == 2
+                && restore_policy.warnings.iter().all(|doubt| doubt.len() < 300)
         );
     }
 
     #[test]
-    fn only_our_section_of_a_unit_file_is_read_and_the_last_word_counts() {
+    fn only_the_lockkeeper_section_is_read_and_the_last_value_wins() {
         let mut restore_policy = RestorePolicy::default();
-        take(
+        apply_unit_file(
             &mut restore_policy,
             "a.service",
             "[Service]\nRestore=no\n[X-Lockkeeper]\n# Restore=no\nRestore = best-effort\nHealthTimeout=2m\n",
         );
-        assert_eq!(restore_policy.restore, Some(Restore::BestEffort));
-        take(
+        assert_eq!(restore_policy.restore, Some(RestoreMode::BestEffort));
+        apply_unit_file(
             &mut restore_policy,
             "a.service",
             "[X-Lockkeeper]\nRestore=\nHealthTimeout=\nRestart=no\n",
         );
         assert_eq!((restore_policy.restore, restore_policy.health_timeout), (None, None));
-        assert_eq!(restore_policy.doubts, ["a.service: unknown key Restart= in [X-Lockkeeper]"]);
+        assert_eq!(restore_policy.warnings, ["a.service: unknown key Restart= in [X-Lockkeeper]"]);
     }
 
     #[test]
-    fn a_file_that_others_may_write_says_nothing() {
+    fn unit_file_writable_by_others_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("no.conf");
         fs::write(&path, "[X-Lockkeeper]\nRestore=no\n").unwrap();
-        let unit = Unit {
+        let unit = SystemdUnit {
             name: "a.service".to_owned(),
-            settings: vec![path.to_string_lossy().into_owned(), "/nowhere/a.conf".to_owned()],
-            ..Unit::default()
+            config_files: vec![path.to_string_lossy().into_owned(), "/nowhere/a.conf".to_owned()],
+            ..SystemdUnit::default()
         };
         let mode = |mode| fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         mode(0o664);
-        let restore_policy = of_unit(&unit);
-        assert_eq!(restore_policy.restore(), Restore::Required);
+        let restore_policy = from_unit_files(&unit);
+        assert_eq!(restore_policy.effective_mode(), RestoreMode::Required);
         assert!(
-            restore_policy.doubts[0].ends_with("it is writable by users other than root"),
+            restore_policy.warnings[0].ends_with("it is writable by users other than root"),
             "{restore_policy:?}"
         );
         mode(0o644);
         let owner = fs::metadata(&path).unwrap().uid();
-        assert_eq!(of_unit(&unit).restore() == Restore::No, owner == 0);
+        assert_eq!(from_unit_files(&unit).effective_mode() == RestoreMode::No, owner == 0);
     }
 }

@@ -11,11 +11,11 @@ use lockkeeper_core::{error::chain, workloads::health::Evidence};
 use rustix::fs::OFlags;
 use zbus::OwnedObjectPath;
 
-use super::{Systemd, SystemdError, failed, says, units::Look};
+use super::{Systemd, SystemdError, call_error, is_dbus_error, units::PropertyMap};
 
 /// The login session of a human user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Session {
+pub struct LoginSession {
     pub user: String,
     /// The terminal, such as `pts/3`. Empty for a graphical session.
     pub tty: String,
@@ -23,10 +23,10 @@ pub struct Session {
     pub host: String,
 }
 
-impl Session {
+impl LoginSession {
     /// Describes the session, for example `anna is logged in (pts/3, from 192.0.2.7)`.
     #[must_use]
-    pub fn sentence(&self) -> String {
+    pub fn describe(&self) -> String {
         let from = format!("from {}", self.host);
         let parts = [self.tty.as_str(), if self.host.is_empty() { "" } else { &from }];
         let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
@@ -38,7 +38,7 @@ impl Session {
 
     /// Returns the device to write warnings to. Only pseudo terminals are accepted, because any
     /// other name could be an arbitrary device.
-    fn terminal(&self) -> Option<PathBuf> {
+    fn terminal_path(&self) -> Option<PathBuf> {
         let number = self.tty.strip_prefix("pts/")?;
         let is_number = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
         is_number.then(|| Path::new("/dev").join(&self.tty))
@@ -47,11 +47,11 @@ impl Session {
 
 impl Systemd {
     /// Checks whether any user is logged in. Needs no privileges.
-    pub async fn logged_in(&self) -> Evidence {
+    pub async fn check_logged_in(&self) -> Evidence {
         match self.sessions().await {
             Ok(sessions) if sessions.is_empty() => Evidence::No,
             Ok(sessions) => {
-                Evidence::Yes { reasons: sessions.iter().map(Session::sentence).collect() }
+                Evidence::Yes { reasons: sessions.iter().map(LoginSession::describe).collect() }
             }
             Err(error) => Evidence::Unknown { why: chain(&error) },
         }
@@ -59,36 +59,36 @@ impl Systemd {
 
     /// Returns the sessions of human users (org.freedesktop.login1(5)). Skips the sessions of
     /// greeters, user service managers and background jobs, and any that are closing.
-    pub async fn sessions(&self) -> Result<Vec<Session>, SystemdError> {
-        let rows = match self.login().await?.list_sessions().await {
-            Err(_) if self.is_without_logind().await => Vec::new(),
-            rows => rows.map_err(failed("ListSessions"))?,
+    pub async fn sessions(&self) -> Result<Vec<LoginSession>, SystemdError> {
+        let rows = match self.logind_proxy().await?.list_sessions().await {
+            Err(_) if self.is_logind_absent().await => Vec::new(),
+            rows => rows.map_err(call_error("ListSessions"))?,
         };
         let mut sessions = Vec::new();
         for (id, _, user, _, path) in rows {
-            match self.session(&path).await {
-                Ok(look) => sessions.extend(session(user, &look)),
+            match self.session_properties(&path).await {
+                Ok(properties) => sessions.extend(parse_user_session(user, &properties)),
                 // The session has ended since the list was read.
-                Err(error) if says(&error, "UnknownObject") => {}
-                Err(error) => return Err(failed(format!("reading session {id}"))(error)),
+                Err(error) if is_dbus_error(&error, "UnknownObject") => {}
+                Err(error) => return Err(call_error(format!("reading session {id}"))(error)),
             }
         }
         Ok(sessions)
     }
 
-    async fn session(&self, path: &OwnedObjectPath) -> zbus::Result<Look> {
-        let look = self.object("org.freedesktop.login1", path).await?;
-        look.get_all("org.freedesktop.login1.Session").await.map(Look)
+    async fn session_properties(&self, path: &OwnedObjectPath) -> zbus::Result<PropertyMap> {
+        let proxy = self.properties_proxy("org.freedesktop.login1", path).await?;
+        proxy.get_all("org.freedesktop.login1.Session").await.map(PropertyMap)
     }
 }
 
-fn session(user: String, look: &Look) -> Option<Session> {
-    let text = |name: &str| look.get::<String>(name);
+fn parse_user_session(user: String, properties: &PropertyMap) -> Option<LoginSession> {
+    let text = |name: &str| properties.get::<String>(name);
     // The classes of human users are `user`, `user-early`, `user-incomplete` and `user-light`. A
     // session without a class might be one too.
     let class = text("Class");
     let is_person = class.is_empty() || class.starts_with("user");
-    (is_person && text("State") != "closing").then(|| Session {
+    (is_person && text("State") != "closing").then(|| LoginSession {
         user,
         tty: text("TTY"),
         host: text("RemoteHost"),
@@ -96,8 +96,8 @@ fn session(user: String, look: &Look) -> Option<Session> {
 }
 
 /// Writes `text` to the terminal of each session, skipping terminals that cannot be written to.
-pub fn tell(sessions: &[Session], text: &str) {
-    for terminal in sessions.iter().filter_map(Session::terminal) {
+pub fn write_to_terminals(sessions: &[LoginSession], text: &str) {
+    for terminal in sessions.iter().filter_map(LoginSession::terminal_path) {
         // Use non-blocking writes, so that a stalled terminal cannot block us.
         let flags = OFlags::NONBLOCK | OFlags::NOCTTY;
         let flags = flags.bits().cast_signed();
@@ -114,10 +114,10 @@ mod tests {
 
     use super::*;
 
-    fn look(class: &str, state: &str) -> Look {
+    fn properties_with(class: &str, state: &str) -> PropertyMap {
         let text = |text: &str| OwnedVariant::try_from(Variant::from(text)).unwrap();
         let pairs = [("Class", class), ("State", state), ("TTY", "pts/3"), ("RemoteHost", "")];
-        Look(pairs.into_iter().map(|(name, value)| (name.to_owned(), text(value))).collect())
+        PropertyMap(pairs.into_iter().map(|(name, value)| (name.to_owned(), text(value))).collect())
     }
 
     #[test]
@@ -133,24 +133,24 @@ mod tests {
             ("lock-screen", "active", false),
             ("", "active", true),
         ] {
-            let found = session("anna".to_owned(), &look(class, state));
+            let found = parse_user_session("anna".to_owned(), &properties_with(class, state));
             assert_eq!(found.is_some(), counts, "{class} {state}");
         }
     }
 
     #[test]
-    fn a_terminal_is_a_pseudo_terminal_or_none() {
-        let session = |tty: &str, host: &str| Session {
+    fn only_pseudo_terminals_are_written_to() {
+        let session = |tty: &str, host: &str| LoginSession {
             user: "anna".into(),
             tty: tty.into(),
             host: host.into(),
         };
-        assert_eq!(session("pts/12", "").terminal(), Some(PathBuf::from("/dev/pts/12")));
+        assert_eq!(session("pts/12", "").terminal_path(), Some(PathBuf::from("/dev/pts/12")));
         for tty in ["", "tty1", "pts/", "pts/../sda", "pts/1/2", "../pts/1"] {
-            assert_eq!(session(tty, "").terminal(), None, "{tty}");
+            assert_eq!(session(tty, "").terminal_path(), None, "{tty}");
         }
-        let sentence = session("pts/3", "192.0.2.7").sentence();
+        let sentence = session("pts/3", "192.0.2.7").describe();
         assert_eq!(sentence, "anna is logged in (pts/3, from 192.0.2.7)");
-        assert_eq!(session("", "").sentence(), "anna is logged in");
+        assert_eq!(session("", "").describe(), "anna is logged in");
     }
 }

@@ -4,9 +4,9 @@
 use lockkeeper_core::{reboot::reboot_kind, time::BootId};
 use lockkeeper_host::boot::{BootIdError, boot_id};
 
-use super::{Systemd, SystemdError, failed};
+use super::{Systemd, SystemdError, call_error};
 
-const MANAGER: &str = "org.freedesktop.systemd1.Manager";
+const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
 
 /// The current boot could not be identified.
 #[derive(Debug, thiserror::Error)]
@@ -22,18 +22,22 @@ pub enum BootError {
 impl Systemd {
     /// Returns an id for the current boot. Unlike the kernel's boot id, it also changes with a
     /// soft-reboot.
-    pub async fn this_boot(&self) -> Result<BootId, BootError> {
+    pub async fn current_boot_id(&self) -> Result<BootId, BootError> {
         let kernel = boot_id()?;
-        Ok(reboot_kind::boot(&kernel, self.soft_reboots().await?.unwrap_or_default()))
+        Ok(reboot_kind::compose_boot_id(
+            &kernel,
+            self.soft_reboot_count().await?.unwrap_or_default(),
+        ))
     }
 
     /// Returns the number of soft-reboots since the kernel booted, or `None` if systemd does not
     /// count them (before version 256).
-    pub async fn soft_reboots(&self) -> Result<Option<u64>, SystemdError> {
-        let call = || failed("reading SoftRebootsCount");
-        let look = self.object("org.freedesktop.systemd1", "/org/freedesktop/systemd1").await;
-        let look = look.map_err(call())?;
-        let mut all = look.get_all(MANAGER).await.map_err(call())?;
+    pub async fn soft_reboot_count(&self) -> Result<Option<u64>, SystemdError> {
+        let call = || call_error("reading SoftRebootsCount");
+        let proxy =
+            self.properties_proxy("org.freedesktop.systemd1", "/org/freedesktop/systemd1").await;
+        let proxy = proxy.map_err(call())?;
+        let mut all = proxy.get_all(MANAGER_INTERFACE).await.map_err(call())?;
         let count = all.remove("SoftRebootsCount").map(u32::try_from).transpose();
         Ok(count.map_err(call())?.map(u64::from))
     }

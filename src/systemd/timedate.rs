@@ -2,19 +2,19 @@
 
 use zbus::proxy::CacheProperties;
 
-use super::{Systemd, SystemdError, failed, proxies::TimedateProxy};
+use super::{Systemd, SystemdError, call_error, proxies::TimedateProxy};
 
 impl Systemd {
     /// Returns whether the kernel considers the clock synchronised, whichever program keeps it so.
     /// Needs no privileges.
-    pub async fn clock_synchronised(&self) -> Result<bool, SystemdError> {
+    pub async fn is_clock_synchronised(&self) -> Result<bool, SystemdError> {
         let timedate = TimedateProxy::builder(&self.bus)
             // Caching would fetch all properties, and some of those need more than a query to the
             // kernel.
             .cache_properties(CacheProperties::No)
             .build()
             .await
-            .map_err(failed("the connection to timedated"))?;
-        timedate.ntp_synchronized().await.map_err(failed("reading NTPSynchronized"))
+            .map_err(call_error("the connection to timedated"))?;
+        timedate.ntp_synchronized().await.map_err(call_error("reading NTPSynchronized"))
     }
 }

@@ -8,16 +8,16 @@ use zbus::{Connection, Variant};
 use super::proxies::ManagerProxy;
 
 /// The unit's stop timeout, long enough for a package transaction to finish.
-const STOP_USEC: u64 = 30 * 60 * 1_000_000;
+const STOP_TIMEOUT_USEC: u64 = 30 * 60 * 1_000_000;
 
 /// A request to systemd about a transient unit failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransientError {
     /// systemd could not be reached, or returned an error.
-    #[error("systemd cannot {what} {unit}")]
+    #[error("systemd cannot {action} {unit}")]
     Systemd {
         /// The operation that failed: `start`, `run` or `show`.
-        what: &'static str,
+        action: &'static str,
         unit: String,
         source: zbus::Error,
     },
@@ -37,11 +37,11 @@ pub enum UnitState {
 
 /// The result of starting a transient unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Started {
+pub enum TransientStart {
     /// A new unit was started.
     New,
     /// A unit with that name already exists.
-    AlreadyThere,
+    AlreadyExists,
 }
 
 /// Starts `program arguments…` as the one-shot service `name`.
@@ -58,25 +58,25 @@ pub async fn start(
     description: &str,
     program: &Path,
     arguments: &[&str],
-) -> Result<Started, TransientError> {
-    let manager = manager(bus, "start", name).await?;
+) -> Result<TransientStart, TransientError> {
+    let manager = manager_proxy(bus, "start", name).await?;
     let program = program.to_string_lossy();
-    let properties = properties(description, &program, arguments);
+    let properties = unit_properties(description, &program, arguments);
     match manager.start_transient_unit(name, "fail", &properties, &[]).await {
-        Ok(_) => Ok(Started::New),
+        Ok(_) => Ok(TransientStart::New),
         Err(zbus::Error::MethodError(error, ..)) if error.ends_with(".UnitExists") => {
-            Ok(Started::AlreadyThere)
+            Ok(TransientStart::AlreadyExists)
         }
-        Err(source) => Err(failed("start", name, source)),
+        Err(source) => Err(transient_error("start", name, source)),
     }
 }
 
 /// Returns the current state of a transient unit. A failed unit is reset, so that it can be started
 /// again.
 pub async fn state(bus: &Connection, name: &str) -> Result<UnitState, TransientError> {
-    let manager = manager(bus, "show", name).await?;
+    let manager = manager_proxy(bus, "show", name).await?;
     let rows = manager.list_units_by_patterns(&[], &[name]).await;
-    let rows = rows.map_err(|source| failed("show", name, source))?;
+    let rows = rows.map_err(|source| transient_error("show", name, source))?;
     let Some(row) = rows.first() else { return Ok(UnitState::Gone) };
     let state = unit_state(&row.3, row.7);
     if state == UnitState::Ended {
@@ -94,27 +94,31 @@ fn unit_state(active: &str, job: u32) -> UnitState {
     }
 }
 
-pub(super) async fn manager<'a>(
+pub(super) async fn manager_proxy<'a>(
     bus: &Connection,
-    what: &'static str,
+    action: &'static str,
     unit: &str,
 ) -> Result<ManagerProxy<'a>, TransientError> {
-    ManagerProxy::new(bus).await.map_err(|source| failed(what, unit, source))
+    ManagerProxy::new(bus).await.map_err(|source| transient_error(action, unit, source))
 }
 
-pub(super) fn failed(what: &'static str, unit: &str, source: zbus::Error) -> TransientError {
-    TransientError::Systemd { what, unit: unit.to_owned(), source }
+pub(super) fn transient_error(
+    action: &'static str,
+    unit: &str,
+    source: zbus::Error,
+) -> TransientError {
+    TransientError::Systemd { action, unit: unit.to_owned(), source }
 }
 
 /// Builds an `ExecStart` property. Dollar signs in arguments are doubled, because systemd would
 /// expand them as variables.
-pub(super) fn command<'a>(program: &'a str, arguments: &[&str]) -> Variant<'a> {
-    let arguments = arguments.iter().map(|word| word.replace('$', "$$"));
+pub(super) fn exec_start_property<'a>(program: &'a str, arguments: &[&str]) -> Variant<'a> {
+    let arguments = arguments.iter().map(|argument| argument.replace('$', "$$"));
     let argv: Vec<String> = std::iter::once(program.to_owned()).chain(arguments).collect();
     vec![(program, argv, false)].into()
 }
 
-fn properties<'a>(
+fn unit_properties<'a>(
     description: &'a str,
     program: &'a str,
     arguments: &[&'a str],
@@ -122,9 +126,9 @@ fn properties<'a>(
     vec![
         ("Description", description.into()),
         ("Type", "oneshot".into()),
-        ("ExecStart", command(program, arguments)),
+        ("ExecStart", exec_start_property(program, arguments)),
         ("KillMode", "process".into()),
-        ("TimeoutStopUSec", STOP_USEC.into()),
+        ("TimeoutStopUSec", STOP_TIMEOUT_USEC.into()),
         // An out-of-memory kill of one process must not stop the rest of the transaction.
         ("OOMPolicy", "continue".into()),
         ("CollectMode", "inactive-or-failed".into()),
@@ -133,7 +137,9 @@ fn properties<'a>(
 
 /// Returns each property's name and D-Bus type signature.
 #[cfg(test)]
-pub(super) fn types(properties: Vec<(&'static str, Variant<'_>)>) -> Vec<(&'static str, String)> {
+pub(super) fn property_signatures(
+    properties: Vec<(&'static str, Variant<'_>)>,
+) -> Vec<(&'static str, String)> {
     let typed = |(name, value): (_, Variant<'_>)| (name, value.value_signature().to_string());
     properties.into_iter().map(typed).collect()
 }
@@ -144,7 +150,7 @@ mod tests {
 
     #[test]
     fn every_property_has_the_type_systemd_expects() {
-        let found = types(properties("d", "/bin/x", &["a"]));
+        let found = property_signatures(unit_properties("d", "/bin/x", &["a"]));
         let expected = [
             ("Description", "s"),
             ("Type", "s"),
@@ -158,14 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn a_dollar_sign_in_an_argument_is_no_variable_to_systemd() {
+    fn dollar_signs_in_arguments_are_escaped() {
         let expected: Variant<'_> = vec![("/bin/x", vec!["/bin/x", "a=$$b", "$$$$"], false)].into();
-        assert_eq!(command("/bin/x", &["a=$b", "$$"]), expected);
+        assert_eq!(exec_start_property("/bin/x", &["a=$b", "$$"]), expected);
     }
 
     #[test]
     fn only_an_ended_unit_may_be_started_again() {
-        for (word, state) in [
+        for (active_state, state) in [
             ("activating", UnitState::Running),
             ("active", UnitState::Running),
             ("deactivating", UnitState::Running),
@@ -173,7 +179,7 @@ mod tests {
             ("inactive", UnitState::Ended),
             ("failed", UnitState::Ended),
         ] {
-            assert_eq!(unit_state(word, 0), state, "{word}");
+            assert_eq!(unit_state(active_state, 0), state, "{active_state}");
         }
     }
 

@@ -10,17 +10,17 @@ use std::{
 
 /// The paths where systemd looks for the symlink, relative to the root. Only versions newer than
 /// Debian 12's check `/etc`.
-const PLACES: [&str; 2] = ["system-update", "etc/system-update"];
+const LINK_PATHS: [&str; 2] = ["system-update", "etc/system-update"];
 
 /// Which program has scheduled an offline update for the next boot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Whose {
+pub enum UpdateLinkOwner {
     /// There is no symlink, so the next boot is a normal one.
-    Nobodys,
+    Absent,
     /// lockkeeper has scheduled an offline update.
-    Ours,
+    Lockkeeper,
     /// Another program has scheduled an offline update.
-    Others {
+    OtherProgram {
         /// The symlink's target, or the path itself if it is not a symlink.
         target: String,
     },
@@ -28,36 +28,40 @@ pub enum Whose {
 
 /// Returns which program has scheduled an offline update for the system under `root`. A symlink to
 /// `update_dir` is lockkeeper's.
-pub fn look(root: &Path, folder: &Path) -> io::Result<Whose> {
-    let mut whose = Whose::Nobodys;
-    for place in PLACES.map(|place| root.join(place)) {
-        match read(&place)? {
+pub fn find_owner(root: &Path, update_dir: &Path) -> io::Result<UpdateLinkOwner> {
+    let mut owner = UpdateLinkOwner::Absent;
+    for path in LINK_PATHS.map(|path| root.join(path)) {
+        match read_target(&path)? {
             None => {}
-            Some(target) if target == folder => whose = Whose::Ours,
-            Some(target) => return Ok(Whose::Others { target: target.display().to_string() }),
+            Some(target) if target == update_dir => owner = UpdateLinkOwner::Lockkeeper,
+            Some(target) => {
+                return Ok(UpdateLinkOwner::OtherProgram { target: target.display().to_string() });
+            }
         }
     }
-    Ok(whose)
+    Ok(owner)
 }
 
 /// Returns the target of the symlink at `path`, or `path` itself if it exists but is not a symlink.
-fn read(place: &Path) -> io::Result<Option<PathBuf>> {
-    match fs::read_link(place) {
+fn read_target(path: &Path) -> io::Result<Option<PathBuf>> {
+    match fs::read_link(path) {
         Ok(target) => Ok(Some(target)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(Some(place.to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(Some(path.to_owned())),
         Err(error) => Err(error),
     }
 }
 
 /// Creates the symlink durably, so that the next boot installs lockkeeper's update. Fails if
 /// another program has already scheduled one.
-pub fn make(root: &Path, folder: &Path) -> io::Result<()> {
-    match look(root, folder)? {
-        Whose::Ours => {}
-        Whose::Nobodys => symlink(folder, root.join(PLACES[0]))?,
-        Whose::Others { target } => {
-            return Err(io::Error::other(format!("another program has already scheduled an offline update: {target}")));
+pub fn create(root: &Path, update_dir: &Path) -> io::Result<()> {
+    match find_owner(root, update_dir)? {
+        UpdateLinkOwner::Lockkeeper => {}
+        UpdateLinkOwner::Absent => symlink(update_dir, root.join(LINK_PATHS[0]))?,
+        UpdateLinkOwner::OtherProgram { target } => {
+            return Err(io::Error::other(format!(
+                "another program has already scheduled an offline update: {target}"
+            )));
         }
     }
     File::open(root)?.sync_all()
@@ -65,11 +69,11 @@ pub fn make(root: &Path, folder: &Path) -> io::Result<()> {
 
 /// Removes lockkeeper's symlink durably, so that the next boot is a normal one. Another program's
 /// symlink is left alone.
-pub fn remove(root: &Path, folder: &Path) -> io::Result<()> {
-    for place in PLACES.map(|place| root.join(place)) {
-        if read(&place)?.is_some_and(|target| target == folder) {
-            fs::remove_file(&place)?;
-            File::open(place.parent().unwrap_or(root))?.sync_all()?;
+pub fn remove(root: &Path, update_dir: &Path) -> io::Result<()> {
+    for path in LINK_PATHS.map(|path| root.join(path)) {
+        if read_target(&path)?.is_some_and(|target| target == update_dir) {
+            fs::remove_file(&path)?;
+            File::open(path.parent().unwrap_or(root))?.sync_all()?;
         }
     }
     Ok(())
@@ -80,36 +84,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_made_and_removed_again_and_both_may_be_repeated() {
+    fn creating_and_removing_the_link_are_idempotent() {
         let root = tempfile::tempdir().unwrap();
-        let folder = Path::new("/var/lib/lockkeeper-executor");
-        assert_eq!(look(root.path(), folder).unwrap(), Whose::Nobodys);
+        let update_dir = Path::new("/var/lib/lockkeeper-executor");
+        assert_eq!(find_owner(root.path(), update_dir).unwrap(), UpdateLinkOwner::Absent);
         for _ in 0..2 {
-            make(root.path(), folder).unwrap();
-            assert_eq!(look(root.path(), folder).unwrap(), Whose::Ours);
+            create(root.path(), update_dir).unwrap();
+            assert_eq!(find_owner(root.path(), update_dir).unwrap(), UpdateLinkOwner::Lockkeeper);
         }
         for _ in 0..2 {
-            remove(root.path(), folder).unwrap();
-            assert_eq!(look(root.path(), folder).unwrap(), Whose::Nobodys);
+            remove(root.path(), update_dir).unwrap();
+            assert_eq!(find_owner(root.path(), update_dir).unwrap(), UpdateLinkOwner::Absent);
         }
     }
 
     #[test]
-    fn what_others_have_made_is_neither_replaced_nor_removed() {
-        let folder = Path::new("/var/lib/lockkeeper-executor");
-        for place in PLACES {
+    fn link_of_another_program_is_neither_replaced_nor_removed() {
+        let update_dir = Path::new("/var/lib/lockkeeper-executor");
+        for link_path in LINK_PATHS {
             let root = tempfile::tempdir().unwrap();
             fs::create_dir(root.path().join("etc")).unwrap();
-            symlink("/var/lib/PackageKit", root.path().join(place)).unwrap();
-            let others = Whose::Others { target: "/var/lib/PackageKit".to_owned() };
-            assert_eq!(look(root.path(), folder).unwrap(), others);
-            make(root.path(), folder).unwrap_err();
-            remove(root.path(), folder).unwrap();
-            assert_eq!(look(root.path(), folder).unwrap(), others, "{place}");
+            symlink("/var/lib/PackageKit", root.path().join(link_path)).unwrap();
+            let others = UpdateLinkOwner::OtherProgram { target: "/var/lib/PackageKit".to_owned() };
+            assert_eq!(find_owner(root.path(), update_dir).unwrap(), others);
+            create(root.path(), update_dir).unwrap_err();
+            remove(root.path(), update_dir).unwrap();
+            assert_eq!(find_owner(root.path(), update_dir).unwrap(), others, "{link_path}");
         }
         // systemd treats any file with that name like the symlink.
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("system-update"), "").unwrap();
-        assert!(matches!(look(root.path(), folder).unwrap(), Whose::Others { .. }));
+        assert!(matches!(
+            find_owner(root.path(), update_dir).unwrap(),
+            UpdateLinkOwner::OtherProgram { .. }
+        ));
     }
 }

@@ -10,50 +10,53 @@ use support::trace::Intent;
 use tokio::time::sleep;
 
 use crate::{
-    agent::{by_admin, claim, insist, name, store},
-    plan::Deed,
-    round::{Done, Scene},
-    scribe::Scribe,
+    agent::{admin_change, agent_name, claim, new_store, retry_while_unreachable},
+    intent_log::IntentLog,
+    plan::AdminAction,
+    round::{ActorResult, RoundContext},
 };
 
 /// The node id for slots that the administrator takes manually. No agent uses it.
-const HAND: &str = "by-hand";
+const MANUAL_NODE_ID: &str = "by-hand";
 
 pub struct Admin {
-    scene: Arc<Scene>,
+    scene: Arc<RoundContext>,
     store: SlotStore,
-    scribe: Scribe,
+    scribe: IntentLog,
 }
 
 impl Admin {
-    pub fn new(scene: Arc<Scene>) -> Self {
-        let store = store(&scene.endpoints, &scene.prefix);
-        let scribe = Scribe::of(&scene.raw, &scene.prefix, "admin");
+    pub fn new(scene: Arc<RoundContext>) -> Self {
+        let store = new_store(&scene.endpoints, &scene.prefix);
+        let scribe = IntentLog::new(&scene.client, &scene.prefix, "admin");
         Self { scene, store, scribe }
     }
 
     /// Performs the administrator's planned actions, and reverts those that would keep agents
     /// waiting.
-    pub async fn act(mut self, deeds: Vec<(Duration, String, Deed)>) -> Done {
-        for (after, group, deed) in deeds {
+    pub async fn run_actions(
+        mut self,
+        actions: Vec<(Duration, String, AdminAction)>,
+    ) -> ActorResult {
+        for (after, group, action) in actions {
             sleep(after).await;
-            self.scene.tally.count(told(&deed));
-            match deed {
-                Deed::SetMax(max) => self.set_max(&group, max).await?,
-                Deed::Halt(lasts) => {
+            self.scene.tally.count(action_label(&action));
+            match action {
+                AdminAction::SetMax(max) => self.set_max(&group, max).await?,
+                AdminAction::Halt(lasts) => {
                     self.halt(&group, None).await?;
                     sleep(lasts).await;
                     let intent = Intent::Resume { group: group.clone() };
-                    self.order(&group, intent, AdminOp::Resume).await?;
+                    self.apply_change(&group, intent, AdminOp::Resume).await?;
                 }
-                Deed::TimedHalt => self.halt(&group, Some(1)).await?,
-                Deed::Unlock(agent) => self.unlock(&group, name(agent)).await?,
-                Deed::Lock(lasts) => {
+                AdminAction::TimedHalt => self.halt(&group, Some(1)).await?,
+                AdminAction::Unlock(agent) => self.unlock(&group, agent_name(agent)).await?,
+                AdminAction::Lock(lasts) => {
                     self.lock(&group).await?;
                     sleep(lasts).await;
-                    self.unlock(&group, HAND.to_owned()).await?;
+                    self.unlock(&group, MANUAL_NODE_ID.to_owned()).await?;
                 }
-                Deed::Clone(agent) => self.clone_of(agent).await?,
+                AdminAction::Clone(agent) => self.act_as_clone(agent).await?,
             }
         }
         Ok(Vec::new())
@@ -61,48 +64,56 @@ impl Admin {
 
     pub async fn set_max(&mut self, group: &str, max: u32) -> Result<(), String> {
         let intent = Intent::SetMax { group: group.to_owned(), max };
-        self.order(group, intent, AdminOp::SetMax(max)).await
+        self.apply_change(group, intent, AdminOp::SetMax(max)).await
     }
 
     async fn halt(&mut self, group: &str, for_secs: Option<u64>) -> Result<(), String> {
-        let halt = halt(for_secs.is_some());
+        let halt = test_halt(for_secs.is_some());
         let intent = Intent::Halt { group: group.to_owned() };
-        self.order(group, intent, AdminOp::Halt { halt, for_secs }).await
+        self.apply_change(group, intent, AdminOp::Halt { halt, for_secs }).await
     }
 
     async fn lock(&mut self, group: &str) -> Result<(), String> {
-        let intent = Intent::Lock { group: group.to_owned(), node: HAND.to_owned() };
-        self.order(group, intent, AdminOp::Lock(claim(HAND, ""))).await
+        let intent = Intent::Lock { group: group.to_owned(), node: MANUAL_NODE_ID.to_owned() };
+        self.apply_change(group, intent, AdminOp::Lock(claim(MANUAL_NODE_ID, ""))).await
     }
 
     async fn unlock(&mut self, group: &str, node: String) -> Result<(), String> {
         let intent = Intent::Unlock { group: group.to_owned(), node: node.clone() };
-        self.order(group, intent, AdminOp::Unlock(node)).await
+        self.apply_change(group, intent, AdminOp::Unlock(node)).await
     }
 
-    async fn order(&mut self, group: &str, intent: Intent, op: AdminOp) -> Result<(), String> {
+    async fn apply_change(
+        &mut self,
+        group: &str,
+        intent: Intent,
+        op: AdminOp,
+    ) -> Result<(), String> {
         self.scribe.declare(&intent).await;
-        let change = by_admin(op);
-        let order = || async {
-            match self.store.admin(group, &change).await {
+        let change = admin_change(op);
+        let request = || async {
+            match self.store.apply_change(group, &change).await {
                 // A refusal (group full, halted, or already locked) is a valid outcome.
                 Ok(_) | Err(StoreError::Refused(_)) => Ok(()),
                 Err(error) => Err(error),
             }
         };
-        insist("an admin", order).await?;
+        retry_while_unreachable("an admin", request).await?;
         self.scribe.declare(&Intent::Rest).await;
         Ok(())
     }
 
     /// Simulates a machine with a cloned node id that tries to release another agent's slot and
     /// remove its ticket.
-    async fn clone_of(&self, agent: usize) -> Result<(), String> {
-        let (node, zero) = (name(agent), Duration::ZERO);
+    async fn act_as_clone(&self, agent: usize) -> Result<(), String> {
+        let (node, zero) = (agent_name(agent), Duration::ZERO);
         let groups = &self.scene.plan.agents[agent].groups;
         let release = || self.store.release(groups, &node, "clone", zero);
-        insist("a clone releases", release).await?;
-        let left = insist("a clone leaves", || self.store.leave(groups, &node, "clone")).await?;
+        retry_while_unreachable("a clone releases", release).await?;
+        let left = retry_while_unreachable("a clone leaves", || {
+            self.store.leave_queues(groups, &node, "clone")
+        })
+        .await?;
         match left {
             None => Ok(()),
             Some(_) => Err(format!("a clone was told that it holds {node}'s slot")),
@@ -110,23 +121,23 @@ impl Admin {
     }
 }
 
-fn told(deed: &Deed) -> &'static str {
-    match deed {
-        Deed::SetMax(_) => "admin sets max",
-        Deed::Halt(_) => "admin halts and resumes",
-        Deed::TimedHalt => "admin halts for a second",
-        Deed::Unlock(_) => "admin unlocks",
-        Deed::Lock(_) => "admin locks and unlocks by hand",
-        Deed::Clone(_) => "clone releases and leaves under another agent's id",
+fn action_label(action: &AdminAction) -> &'static str {
+    match action {
+        AdminAction::SetMax(_) => "admin sets max",
+        AdminAction::Halt(_) => "admin halts and resumes",
+        AdminAction::TimedHalt => "admin halts for a second",
+        AdminAction::Unlock(_) => "admin unlocks",
+        AdminAction::Lock(_) => "admin locks and unlocks by hand",
+        AdminAction::Clone(_) => "clone releases and leaves under another agent's id",
     }
 }
 
-fn halt(ends: bool) -> Halt {
+fn test_halt(is_timed: bool) -> Halt {
     Halt {
         reason: "web.service does not start".to_owned(),
         by: "admin".to_owned(),
         since: Timestamp::UNIX_EPOCH,
         release: None,
-        expires: ends.then_some(Timestamp::UNIX_EPOCH),
+        expires: is_timed.then_some(Timestamp::UNIX_EPOCH),
     }
 }

@@ -7,50 +7,50 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-mod accidents;
 mod admin;
 mod agent;
-mod broken;
+mod cluster_faults;
+mod intent_log;
+mod invalid_traces;
 mod lane;
 mod netns;
 mod observer;
 mod plan;
 mod round;
-mod scribe;
 mod tally;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::tally::Tally;
+use crate::tally::RunStats;
 
 /// The number of test rounds, unless `LOCK_FAULTS_ROUNDS` is set.
-const ROUNDS: u64 = 1000;
+const DEFAULT_ROUNDS: u64 = 1000;
 /// The number of etcd clusters that run rounds in parallel. Rounds spend most of their time
 /// waiting.
-const LANES: usize = 4;
+const PARALLEL_LANES: usize = 4;
 
-fn setting<T: FromStr>(name: &str) -> Option<T> {
+fn number_from_env<T: FromStr>(name: &str) -> Option<T> {
     let text = std::env::var_os(name)?.into_string().ok()?;
     Some(text.parse().ok().unwrap_or_else(|| panic!("{name}={text} is not a number")))
 }
 
 #[test]
-fn the_lock_keeps_its_promises_whatever_fails() {
-    let rounds: u64 = setting("LOCK_FAULTS_ROUNDS").unwrap_or(ROUNDS);
+fn lock_invariants_hold_under_random_faults() {
+    let rounds: u64 = number_from_env("LOCK_FAULTS_ROUNDS").unwrap_or(DEFAULT_ROUNDS);
     let first: u64 =
-        setting("LOCK_FAULTS_SEED").unwrap_or_else(|| RandomState::new().hash_one(0) >> 16);
+        number_from_env("LOCK_FAULTS_SEED").unwrap_or_else(|| RandomState::new().hash_one(0) >> 16);
     println!("rounds {first} to {}", first + rounds - 1);
-    lane::sweep();
-    let (next, tally) = (AtomicU64::new(0), Tally::default());
-    let lanes = LANES.min(usize::try_from(rounds).unwrap());
+    lane::remove_leftovers();
+    let (next, tally) = (AtomicU64::new(0), RunStats::default());
+    let lanes = PARALLEL_LANES.min(usize::try_from(rounds).unwrap());
     let run = |lane| {
-        let take = || {
+        let next_seed = || {
             let round = next.fetch_add(1, Ordering::SeqCst);
-            (round < rounds && !tally.failed()).then_some(first + round)
+            (round < rounds && !tally.has_failures()).then_some(first + round)
         };
-        lane::run(lane, take, &tally);
+        lane::run(lane, next_seed, &tally);
     };
     std::thread::scope(|scope| {
         let named = |lane| std::thread::Builder::new().name(format!("lane {lane}"));

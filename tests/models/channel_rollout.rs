@@ -9,8 +9,8 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_core::channel::{
-    choose::{Node, choose},
-    listing::{Listing, Offer},
+    choose::{ChannelNode, choose_release},
+    listing::{ChannelListing, ReleaseOffer},
     rollout::Rollout,
 };
 use semver::Version;
@@ -31,52 +31,59 @@ impl Random {
     }
 }
 
-fn start() -> Timestamp {
+fn rollout_start() -> Timestamp {
     Timestamp::from_second(1_800_000_000).unwrap()
 }
 
-fn rollout_of(version: Version) -> Listing {
-    let mut listing = Listing::new("stable");
-    listing.releases.push(Offer::new(Version::new(1, 0, 0), Rollout::EVERYBODY));
-    let ramp = Rollout::Ramp { start: start(), seconds: DAY, from: 0.0 };
-    listing.releases.push(Offer::new(version, ramp));
+fn listing_with_one_day_ramp(version: Version) -> ChannelListing {
+    let mut listing = ChannelListing::new("stable");
+    listing.releases.push(ReleaseOffer::new(Version::new(1, 0, 0), Rollout::ALL_NODES));
+    let ramp = Rollout::Ramp { start: rollout_start(), seconds: DAY, from: 0.0 };
+    listing.releases.push(ReleaseOffer::new(version, ramp));
     listing
 }
 
 /// Maps each node's number to the time at which it takes the release, in seconds after the rollout
 /// starts. Nodes poll every 45 ± 5 minutes, and also when the rollout reaches them.
-fn take(listing: &Listing, random: &mut Random) -> BTreeMap<usize, u64> {
+fn simulate_adoption_times(listing: &ChannelListing, random: &mut Random) -> BTreeMap<usize, u64> {
     let mut taken = BTreeMap::new();
     for number in 0..NODES {
-        let node = Node {
+        let node = ChannelNode {
             id: format!("{:032x}", number * 7919),
             partial: None,
             current: Some(Version::new(1, 0, 0)),
-            agent: Version::new(1, 0, 0),
+            agent_version: Version::new(1, 0, 0),
             within: None,
             denied: BTreeSet::new(),
-            paced: None,
+            pacing: None,
         };
-        let mut now = start() - Duration::from_secs(random.below(45 * MINUTE));
+        let mut now = rollout_start() - Duration::from_secs(random.below(45 * MINUTE));
         loop {
-            let choice = choose(listing, &node, now);
+            let choice = choose_release(listing, &node, now);
             if choice.target.is_some() {
                 break;
             }
             let poll = now + Duration::from_secs(40 * MINUTE + random.below(10 * MINUTE));
             now = choice.next_change(now).map_or(poll, |turn| turn.min(poll));
-            assert!(now < start() + Duration::from_secs(2 * DAY), "node {number} never gets the release");
+            assert!(
+                now < rollout_start() + Duration::from_secs(2 * DAY),
+                "node {number} never gets the release"
+            );
         }
-        let after = now.duration_since(start()).as_secs();
-        taken.insert(number, u64::try_from(after).expect("no node takes the release before the rollout starts"));
+        let after = now.duration_since(rollout_start()).as_secs();
+        taken.insert(
+            number,
+            u64::try_from(after).expect("no node takes the release before the rollout starts"),
+        );
     }
     taken
 }
 
 #[test]
 #[allow(clippy::cast_precision_loss)]
-fn a_fleet_keeps_to_the_plan_of_a_day_within_one_per_cent() {
-    let taken = take(&rollout_of(Version::new(2, 0, 0)), &mut Random(42));
+fn fleet_follows_a_one_day_ramp_within_one_percent() {
+    let taken =
+        simulate_adoption_times(&listing_with_one_day_ramp(Version::new(2, 0, 0)), &mut Random(42));
     let mut worst: f64 = 0.0;
     for second in (0..=DAY + 60).step_by(60) {
         let reached = taken.values().filter(|at| **at <= second).count() as f64 / NODES as f64;
@@ -89,18 +96,21 @@ fn a_fleet_keeps_to_the_plan_of_a_day_within_one_per_cent() {
 
 #[test]
 #[allow(clippy::cast_precision_loss)]
-fn other_nodes_go_first_with_another_release() {
+fn each_release_reaches_different_nodes_first() {
     let first_tenth = |version: Version| -> HashSet<usize> {
-        let taken = take(&rollout_of(version), &mut Random(7));
+        let taken = simulate_adoption_times(&listing_with_one_day_ramp(version), &mut Random(7));
         let mut nodes: Vec<_> = taken.into_iter().collect();
         nodes.sort_by_key(|(_, at)| *at);
         nodes.into_iter().take(NODES / 10).map(|(node, _)| node).collect()
     };
     let tenths = [(2, 0), (2, 1), (3, 0)].map(|(a, b)| first_tenth(Version::new(a, b, 0)));
-    for (one, other) in [(0, 1), (0, 2), (1, 2)] {
-        let both = tenths[one].intersection(&tenths[other]).count();
+    for (left, right) in [(0, 1), (0, 2), (1, 2)] {
+        let both = tenths[left].intersection(&tenths[right]).count();
         let overlap = both as f64 / (NODES / 10) as f64;
-        println!("overlap between the first 10 % of nodes of two releases: {:.1} %", overlap * 100.0);
+        println!(
+            "overlap between the first 10 % of nodes of two releases: {:.1} %",
+            overlap * 100.0
+        );
         assert!((0.08..=0.12).contains(&overlap), "{overlap}");
     }
 }

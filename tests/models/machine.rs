@@ -2,7 +2,7 @@
 //! simulation in `crate::world` executes local effects on it.
 
 use lockkeeper_core::{
-    cycle::{effect::Effect, event::Outcome},
+    cycle::{effect::Effect, event::EffectOutcome},
     packages::plan::{Plan, PlanId},
     reboot::reboot_kind,
     time::BootId,
@@ -12,22 +12,22 @@ use support::builders;
 
 /// An update plan, with the consequences of installing it.
 #[derive(Clone, Debug)]
-pub struct Release {
+pub struct SimulatedRelease {
     pub plan: Plan,
     /// Installing this release makes a reboot necessary.
-    pub reboots: bool,
+    pub needs_reboot: bool,
     /// A node that runs this release fails its health checks.
     pub bad: bool,
 }
 
 /// Builds the package release with the given version. Versions start at 1.
-pub fn release(version: u32, reboots: bool, bad: bool) -> Release {
-    Release { plan: builders::plan(version), reboots, bad }
+pub fn package_release(version: u32, reboots: bool, bad: bool) -> SimulatedRelease {
+    SimulatedRelease { plan: builders::plan(version), needs_reboot: reboots, bad }
 }
 
 /// Builds the system image release with the given version. Versions start at 1.
-pub fn image(version: u32, bad: bool) -> Release {
-    Release { plan: builders::image(version), reboots: false, bad }
+pub fn image_release(version: u32, bad: bool) -> SimulatedRelease {
+    SimulatedRelease { plan: builders::image_plan(version), needs_reboot: false, bad }
 }
 
 /// A download that holds the executor's lock. It continues when the agent drops its call or
@@ -46,7 +46,7 @@ pub struct Machine {
     /// The number of the current boot.
     pub boot: u32,
     /// The number of soft reboots since the kernel booted.
-    pub soft: u32,
+    pub soft_reboots: u32,
     /// `CLOCK_BOOTTIME`, in milliseconds.
     pub mono: u64,
     /// The version that is completely installed.
@@ -56,26 +56,26 @@ pub struct Machine {
     /// A download that the agent no longer waits for.
     pub download: Option<Download>,
     /// The version that the running apply unit installs. The unit survives a crash of the agent.
-    pub unit: Option<u32>,
+    pub applying_version: Option<u32>,
     /// The version that is scheduled for installation during the next boot.
-    pub ordered: Option<u32>,
+    pub install_at_boot: Option<u32>,
     /// The current boot only installs an update: no agent runs, and the machine reboots when the
     /// apply unit ends.
-    pub updating: bool,
+    pub in_update_boot: bool,
     /// The machine runs an unconfirmed image on trial. Any reboot falls back to the previous image.
-    pub trying: bool,
+    pub on_trial: bool,
     /// The current image was rolled back, which takes effect with the next boot.
-    pub given_up: bool,
+    pub image_rejected: bool,
     /// A reboot has fallen back from the trial image to the previous image.
     pub fell_back: bool,
     /// A power cut interrupted the apply or rollback unit. The transaction can be resumed.
-    pub cut_short: bool,
+    pub interrupted: bool,
     /// The apply unit failed, and every later request to apply returns that failure.
-    pub unit_failed: bool,
+    pub apply_failed: bool,
     /// The rollback unit is running. It survives a crash of the agent.
-    pub undoing: bool,
+    pub rolling_back: bool,
     /// The rollback unit failed, and every later request to roll back returns that failure.
-    pub undo_failed: bool,
+    pub rollback_failed: bool,
     /// The rollback succeeded, and the machine is as it was before the last installation.
     pub rolled_back: bool,
     /// The version that was installed before the last installation.
@@ -88,10 +88,10 @@ pub struct Machine {
     /// does meanwhile.
     pub reboot_pending: bool,
     /// The workload was recorded, so after a boot it stays stopped until lockkeeper restores it.
-    pub record: bool,
-    pub up: bool,
+    pub workload_recorded: bool,
+    pub workload_running: bool,
     /// A health check is failing temporarily.
-    pub sick: bool,
+    pub unhealthy: bool,
     /// An admin has fixed the problem that a bad release caused.
     pub fixed: bool,
     /// lockkeeper has disrupted the machine and has not verified it as healthy since.
@@ -102,11 +102,11 @@ pub struct Machine {
     pub drained: bool,
     /// An admin took away the node's lock slot. The lock invariants exempt the node until it
     /// releases the slot that it believes it holds.
-    pub forced: bool,
+    pub force_unlocked: bool,
     /// An admin requested a reboot that the agent has not performed yet.
-    pub asked: bool,
+    pub reboot_requested: bool,
     /// An admin requested a reboot, and the machine has not booted since for any reason.
-    pub wish: bool,
+    pub awaits_requested_boot: bool,
 }
 
 impl Machine {
@@ -114,61 +114,67 @@ impl Machine {
     pub fn new() -> Self {
         Self {
             boot: 1,
-            soft: 0,
+            soft_reboots: 0,
             mono: 0,
             installed: 0,
             staged: 0,
             download: None,
-            unit: None,
-            ordered: None,
-            updating: false,
-            trying: false,
-            given_up: false,
+            applying_version: None,
+            install_at_boot: None,
+            in_update_boot: false,
+            on_trial: false,
+            image_rejected: false,
             fell_back: false,
-            cut_short: false,
-            unit_failed: false,
-            undoing: false,
-            undo_failed: false,
+            interrupted: false,
+            apply_failed: false,
+            rolling_back: false,
+            rollback_failed: false,
             rolled_back: false,
             previous: 0,
             tried_bad: false,
             needs_reboot: false,
             reboot_pending: false,
-            record: false,
-            up: true,
-            sick: false,
+            workload_recorded: false,
+            workload_running: true,
+            unhealthy: false,
             fixed: false,
             down: false,
             draining: false,
             drained: false,
-            forced: false,
-            asked: false,
-            wish: false,
+            force_unlocked: false,
+            reboot_requested: false,
+            awaits_requested_boot: false,
         }
     }
 
     /// Returns the reasons why the machine fails verification, given the plan that should be
     /// installed.
-    pub fn failing(&self, releases: &[Release], plan: Option<&PlanId>) -> Vec<String> {
-        let on_bad = version_installed(releases, self.installed).is_some_and(|r| r.bad);
-        let wrong = [
+    pub fn health_failures(
+        &self,
+        releases: &[SimulatedRelease],
+        plan: Option<&PlanId>,
+    ) -> Vec<String> {
+        let runs_bad_release = release_by_version(releases, self.installed).is_some_and(|r| r.bad);
+        let checks = [
             (
                 "the installation is not complete",
-                self.busy() || self.cut_short || self.unit_failed || self.undo_failed,
+                self.is_busy() || self.interrupted || self.apply_failed || self.rollback_failed,
             ),
-            ("the system from before does not run yet", self.given_up),
-            ("the workload does not run", !self.up),
-            ("something is not healthy", self.sick || (on_bad && !self.fixed)),
+            ("the system from before does not run yet", self.image_rejected),
+            ("the workload does not run", !self.workload_running),
+            ("something is not healthy", self.unhealthy || (runs_bad_release && !self.fixed)),
             (
                 "the plan is not installed",
-                plan.is_some_and(|id| self.installed < version(releases, id) && !self.rolled_back),
+                plan.is_some_and(|id| {
+                    self.installed < version_of_plan(releases, id) && !self.rolled_back
+                }),
             ),
         ];
-        wrong.iter().filter(|(_, wrong)| *wrong).map(|(what, _)| (*what).to_owned()).collect()
+        checks.iter().filter(|(_, fails)| *fails).map(|(reason, _)| (*reason).to_owned()).collect()
     }
 
     /// Returns whether the machine needs a reboot.
-    pub fn evidence(&self) -> Evidence {
+    pub fn reboot_evidence(&self) -> Evidence {
         if self.needs_reboot {
             Evidence::Yes { reasons: vec![format!("release {} wants it", self.installed)] }
         } else {
@@ -179,10 +185,10 @@ impl Machine {
     /// Records that the agent dropped its call for `effect`, whose download keeps running. If
     /// several downloads are abandoned, only the one that deletes the most staged releases is
     /// modelled.
-    pub fn abandon(&mut self, releases: &[Release], effect: &Effect) {
+    pub fn abandon_download(&mut self, releases: &[SimulatedRelease], effect: &Effect) {
         let download = match effect {
             Effect::Check => Download::Lists,
-            Effect::Stage(plan) => Download::Release(version(releases, plan)),
+            Effect::Stage(plan) => Download::Release(version_of_plan(releases, plan)),
             _ => return,
         };
         self.download = self.download.max(Some(download));
@@ -197,39 +203,40 @@ impl Machine {
     }
 
     /// Returns whether a later download has deleted the staged files of `plan`.
-    pub fn has_deleted(&self, releases: &[Release], plan: Option<&PlanId>) -> bool {
-        self.staged > 0 && plan.is_some_and(|plan| version(releases, plan) < self.staged)
+    pub fn has_deleted_stage(&self, releases: &[SimulatedRelease], plan: Option<&PlanId>) -> bool {
+        self.staged > 0 && plan.is_some_and(|plan| version_of_plan(releases, plan) < self.staged)
     }
 
     /// Returns whether the apply unit or the rollback unit is running.
-    pub fn busy(&self) -> bool {
-        self.unit.is_some() || self.undoing
+    pub fn is_busy(&self) -> bool {
+        self.applying_version.is_some() || self.rolling_back
     }
 
     /// Starts the next boot, after a reboot or a power cut.
-    pub fn boots(&mut self, releases: &[Release]) {
-        (self.boot, self.soft) = (self.boot + 1, 0);
+    pub fn start_next_boot(&mut self, releases: &[SimulatedRelease]) {
+        (self.boot, self.soft_reboots) = (self.boot + 1, 0);
         self.mono = 10_000;
         self.download = None;
-        self.cut_short |= self.unit.take().is_some() | std::mem::take(&mut self.undoing);
+        self.interrupted |=
+            self.applying_version.take().is_some() | std::mem::take(&mut self.rolling_back);
         self.needs_reboot = false;
         self.reboot_pending = false;
-        self.up = !self.record;
-        self.wish = false;
-        self.updating = false;
-        self.given_up = false;
-        if std::mem::take(&mut self.trying) {
+        self.workload_running = !self.workload_recorded;
+        self.awaits_requested_boot = false;
+        self.in_update_boot = false;
+        self.image_rejected = false;
+        if std::mem::take(&mut self.on_trial) {
             (self.installed, self.fell_back) = (self.previous, true);
         }
-        match self.ordered.take() {
+        match self.install_at_boot.take() {
             Some(version) if is_image(releases, version) => {
-                self.begin(releases, version);
-                self.unit = None;
-                (self.trying, self.fell_back, self.installed) = (true, false, version);
+                self.start_apply_unit(releases, version);
+                self.applying_version = None;
+                (self.on_trial, self.fell_back, self.installed) = (true, false, version);
             }
             Some(version) => {
-                self.updating = true;
-                self.begin(releases, version);
+                self.in_update_boot = true;
+                self.start_apply_unit(releases, version);
             }
             None => {}
         }
@@ -237,118 +244,129 @@ impl Machine {
 
     /// Restarts userspace. The kernel, its clock and all state that only a full reboot resets are
     /// kept.
-    pub fn boots_softly(&mut self, helped: bool) {
-        self.soft += 1;
+    pub fn soft_reboot(&mut self, effective: bool) {
+        self.soft_reboots += 1;
         self.download = None;
-        self.needs_reboot &= !helped;
+        self.needs_reboot &= !effective;
         self.reboot_pending = false;
-        self.up = !self.record;
+        self.workload_running = !self.workload_recorded;
     }
 
     pub fn boot_id(&self) -> BootId {
-        reboot_kind::boot(&builders::boot(self.boot).0, self.soft.into())
+        reboot_kind::compose_boot_id(&builders::boot(self.boot).0, self.soft_reboots.into())
     }
 
     /// Ends the running apply or rollback unit. Returns true if the machine reboots afterwards.
-    pub fn unit_ends(&mut self, releases: &[Release], well: bool) -> bool {
-        self.end_unit(releases, well);
-        std::mem::take(&mut self.updating)
+    pub fn finish_unit(&mut self, releases: &[SimulatedRelease], success: bool) -> bool {
+        self.record_unit_result(releases, success);
+        std::mem::take(&mut self.in_update_boot)
     }
 
-    fn end_unit(&mut self, releases: &[Release], well: bool) {
-        if std::mem::take(&mut self.undoing) {
-            return self.undo_ends(releases, well);
+    fn record_unit_result(&mut self, releases: &[SimulatedRelease], success: bool) {
+        if std::mem::take(&mut self.rolling_back) {
+            return self.finish_rollback(releases, success);
         }
-        let Some(version) = self.unit.take() else { return };
-        if well {
+        let Some(version) = self.applying_version.take() else { return };
+        if success {
             self.previous = std::mem::replace(&mut self.installed, version);
-            self.cut_short = false;
-            self.needs_reboot |= version_installed(releases, version).is_some_and(|r| r.reboots);
+            self.interrupted = false;
+            self.needs_reboot |=
+                release_by_version(releases, version).is_some_and(|r| r.needs_reboot);
         } else {
-            self.unit_failed = true;
+            self.apply_failed = true;
         }
     }
 
-    fn undo_ends(&mut self, releases: &[Release], well: bool) {
-        if !well {
-            self.undo_failed = true;
+    fn finish_rollback(&mut self, releases: &[SimulatedRelease], success: bool) {
+        if !success {
+            self.rollback_failed = true;
             return;
         }
-        let left = std::mem::replace(&mut self.installed, self.previous);
-        self.needs_reboot |= version_installed(releases, left).is_some_and(|r| r.reboots);
-        (self.cut_short, self.unit_failed, self.rolled_back) = (false, false, true);
+        let removed = std::mem::replace(&mut self.installed, self.previous);
+        self.needs_reboot |= release_by_version(releases, removed).is_some_and(|r| r.needs_reboot);
+        (self.interrupted, self.apply_failed, self.rolled_back) = (false, false, true);
     }
 
     /// Simulates an admin who repairs the machine manually.
-    pub fn fix(&mut self, releases: &[Release], plan: Option<&PlanId>) {
+    pub fn fix(&mut self, releases: &[SimulatedRelease], plan: Option<&PlanId>) {
         if let Some(id) = plan {
-            self.installed = self.installed.max(version(releases, id));
+            self.installed = self.installed.max(version_of_plan(releases, id));
         }
-        (self.trying, self.given_up, self.fell_back) = (false, false, false);
-        self.cut_short = false;
-        self.unit_failed = false;
-        self.undo_failed = false;
-        self.sick = false;
-        self.up = true;
+        (self.on_trial, self.image_rejected, self.fell_back) = (false, false, false);
+        self.interrupted = false;
+        self.apply_failed = false;
+        self.rollback_failed = false;
+        self.unhealthy = false;
+        self.workload_running = true;
         self.fixed = true;
     }
 
     /// Executes an effect that involves only this machine, without faults. Returns `None` if the
     /// effect has not finished yet or is not a local one.
-    pub fn carry_out(&mut self, releases: &[Release], effect: &Effect) -> Option<Outcome> {
+    pub fn execute_local_effect(
+        &mut self,
+        releases: &[SimulatedRelease],
+        effect: &Effect,
+    ) -> Option<EffectOutcome> {
         match effect {
             Effect::Stage(plan) => {
-                self.staged = version(releases, plan);
-                Some(Outcome::Staged)
+                self.staged = version_of_plan(releases, plan);
+                Some(EffectOutcome::Staged)
             }
             Effect::Drain => {
                 self.draining = true;
                 self.drained = true;
-                Some(Outcome::Drained)
+                Some(EffectOutcome::Drained)
             }
             Effect::Record => {
-                self.record = true;
-                Some(Outcome::Recorded)
+                self.workload_recorded = true;
+                Some(EffectOutcome::Recorded)
             }
-            Effect::Apply(plan) => self.apply(releases, version(releases, plan)),
-            Effect::Undo(plan) if is_image(releases, version(releases, plan)) => {
-                Some(self.give_up(version(releases, plan)))
+            Effect::Apply(plan) => self.apply(releases, version_of_plan(releases, plan)),
+            Effect::RollBack(plan) if is_image(releases, version_of_plan(releases, plan)) => {
+                Some(self.roll_back_image(version_of_plan(releases, plan)))
             }
-            Effect::Undo(_) => self.undo(),
-            Effect::ReadEvidence | Effect::Repair => Some(Outcome::EvidenceRead(self.evidence())),
+            Effect::RollBack(_) => self.roll_back_packages(),
+            Effect::ReadRebootEvidence | Effect::Repair => {
+                Some(EffectOutcome::RebootEvidenceRead(self.reboot_evidence()))
+            }
             Effect::Reboot(boot) if *boot == self.boot_id() => {
                 self.reboot_pending = true;
-                Some(Outcome::RebootAccepted)
+                Some(EffectOutcome::RebootAccepted)
             }
             Effect::ApplyAtBoot { boot, plan } if *boot == self.boot_id() => {
-                self.ordered = Some(version(releases, plan));
+                self.install_at_boot = Some(version_of_plan(releases, plan));
                 self.reboot_pending = true;
-                Some(Outcome::RebootAccepted)
+                Some(EffectOutcome::RebootAccepted)
             }
             Effect::Reboot(_) | Effect::ApplyAtBoot { .. } => {
-                Some(Outcome::Failed("that boot is over".to_owned()))
+                Some(EffectOutcome::Failed("that boot is over".to_owned()))
             }
-            Effect::Finish(plan) if is_image(releases, version(releases, plan)) => {
-                Some(self.what_came_of(version(releases, plan)))
+            Effect::FinishApplyAtBoot(plan)
+                if is_image(releases, version_of_plan(releases, plan)) =>
+            {
+                Some(self.image_trial_outcome(version_of_plan(releases, plan)))
             }
-            Effect::Finish(plan) => self.finish(releases, version(releases, plan)),
+            Effect::FinishApplyAtBoot(plan) => {
+                self.finish_apply_at_boot(releases, version_of_plan(releases, plan))
+            }
             Effect::Restore => {
-                self.up = true;
-                Some(Outcome::Restored(Vec::new()))
+                self.workload_running = true;
+                Some(EffectOutcome::Restored(Vec::new()))
             }
             Effect::Verify(plan) => {
-                let failing = self.failing(releases, plan.as_ref());
+                let failing = self.health_failures(releases, plan.as_ref());
                 self.down &= !failing.is_empty();
-                Some(Outcome::Verified(HealthReport { failing, ..HealthReport::default() }))
+                Some(EffectOutcome::Verified(HealthReport { failing, ..HealthReport::default() }))
             }
             Effect::Confirm(_) => {
-                self.record = false;
-                self.trying &= self.given_up;
-                Some(Outcome::Confirmed)
+                self.workload_recorded = false;
+                self.on_trial &= self.image_rejected;
+                Some(EffectOutcome::Confirmed)
             }
             Effect::Undrain => {
                 self.drained = false;
-                Some(Outcome::Undrained)
+                Some(EffectOutcome::Undrained)
             }
             Effect::Check
             | Effect::Probe
@@ -360,78 +378,85 @@ impl Machine {
         }
     }
 
-    fn apply(&mut self, releases: &[Release], version: u32) -> Option<Outcome> {
+    fn apply(&mut self, releases: &[SimulatedRelease], version: u32) -> Option<EffectOutcome> {
         if self.installed >= version {
-            return Some(Outcome::Applied);
+            return Some(EffectOutcome::Applied);
         }
-        if self.unit_failed {
-            return Some(Outcome::ApplyFailed("dpkg failed".to_owned()));
+        if self.apply_failed {
+            return Some(EffectOutcome::ApplyFailed("dpkg failed".to_owned()));
         }
-        self.begin(releases, version);
+        self.start_apply_unit(releases, version);
         None
     }
 
-    fn begin(&mut self, releases: &[Release], version: u32) {
-        self.unit = Some(version);
+    fn start_apply_unit(&mut self, releases: &[SimulatedRelease], version: u32) {
+        self.applying_version = Some(version);
         self.previous = self.installed;
         self.rolled_back = false;
-        self.tried_bad |= version_installed(releases, version).is_some_and(|r| r.bad);
+        self.tried_bad |= release_by_version(releases, version).is_some_and(|r| r.bad);
         self.down = true;
     }
 
     /// Completes an installation that began during a boot. Never starts a new installation.
-    fn finish(&mut self, releases: &[Release], version: u32) -> Option<Outcome> {
-        let begun = self.installed >= version || self.unit_failed || self.cut_short;
-        if begun || self.busy() {
+    fn finish_apply_at_boot(
+        &mut self,
+        releases: &[SimulatedRelease],
+        version: u32,
+    ) -> Option<EffectOutcome> {
+        let begun = self.installed >= version || self.apply_failed || self.interrupted;
+        if begun || self.is_busy() {
             return self.apply(releases, version);
         }
-        Some(Outcome::ApplyRefused("it was never ordered".to_owned()))
+        Some(EffectOutcome::ApplyRefused("it was never ordered".to_owned()))
     }
 
     /// Returns the result of booting into the trial image with this version.
-    fn what_came_of(&self, version: u32) -> Outcome {
+    fn image_trial_outcome(&self, version: u32) -> EffectOutcome {
         if self.installed >= version {
-            Outcome::Applied
+            EffectOutcome::Applied
         } else if self.fell_back {
-            Outcome::ApplyFailed("it was left".to_owned())
+            EffectOutcome::ApplyFailed("it was left".to_owned())
         } else {
-            Outcome::ApplyRefused("it was never ordered".to_owned())
+            EffectOutcome::ApplyRefused("it was never ordered".to_owned())
         }
     }
 
     /// Rolls back an image, so that the next boot starts the previous one.
-    fn give_up(&mut self, version: u32) -> Outcome {
-        if self.installed >= version && !self.given_up {
-            (self.given_up, self.trying, self.needs_reboot) = (true, true, true);
+    fn roll_back_image(&mut self, version: u32) -> EffectOutcome {
+        if self.installed >= version && !self.image_rejected {
+            (self.image_rejected, self.on_trial, self.needs_reboot) = (true, true, true);
         }
         self.rolled_back = true;
-        Outcome::Undone { notes: None }
+        EffectOutcome::RolledBack { notes: None }
     }
 
-    fn undo(&mut self) -> Option<Outcome> {
+    fn roll_back_packages(&mut self) -> Option<EffectOutcome> {
         if self.rolled_back {
-            return Some(Outcome::Undone { notes: None });
+            return Some(EffectOutcome::RolledBack { notes: None });
         }
-        if self.undo_failed {
-            return Some(Outcome::UndoFailed("dpkg failed".to_owned()));
+        if self.rollback_failed {
+            return Some(EffectOutcome::RollbackFailed("dpkg failed".to_owned()));
         }
-        self.undoing = true;
+        self.rolling_back = true;
         self.down = true;
         None
     }
 }
 
 /// Returns the version of the release that has this plan id.
-pub fn version(releases: &[Release], id: &PlanId) -> u32 {
-    let at = releases.iter().position(|release| release.plan.id == *id).unwrap();
-    u32::try_from(at + 1).unwrap()
+pub fn version_of_plan(releases: &[SimulatedRelease], id: &PlanId) -> u32 {
+    let index = releases.iter().position(|release| release.plan.id == *id).unwrap();
+    u32::try_from(index + 1).unwrap()
 }
 
-fn is_image(releases: &[Release], version: u32) -> bool {
-    version_installed(releases, version).is_some_and(|release| release.plan.image.is_some())
+fn is_image(releases: &[SimulatedRelease], version: u32) -> bool {
+    release_by_version(releases, version).is_some_and(|release| release.plan.image.is_some())
 }
 
 /// Returns the release with this version, or `None` for version 0.
-pub fn version_installed(releases: &[Release], version: u32) -> Option<&Release> {
+pub fn release_by_version(
+    releases: &[SimulatedRelease],
+    version: u32,
+) -> Option<&SimulatedRelease> {
     releases.get(usize::try_from(version).unwrap().checked_sub(1)?)
 }

@@ -14,7 +14,7 @@ mod lock_model;
 mod windows;
 
 // Helpers shared by `core_model` and `core_properties`.
-mod chances;
 mod machine;
-mod normal;
+mod next_actions;
+mod normalize;
 mod world;

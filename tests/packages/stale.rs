@@ -10,40 +10,40 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use lockkeeper_core::reboot::stale::Process;
-use lockkeeper_stale::scan;
+use lockkeeper_core::reboot::stale::StaleProcess;
+use lockkeeper_stale::scan_processes;
 use tempfile::TempDir;
 
-const LIBRARY: &str = "int answer(void) { return 42; }\n";
+const LIBRARY_SOURCE: &str = "int answer(void) { return 42; }\n";
 /// C source of a daemon that prints a line once it has started, then sleeps until it is killed.
-const DAEMON: &str = "#include <stdio.h>\n#include <unistd.h>\nint answer(void);\n\
+const DAEMON_SOURCE: &str = "#include <stdio.h>\n#include <unistd.h>\nint answer(void);\n\
     int main(void) { printf(\"%d\\n\", answer()); fflush(stdout); for (;;) pause(); }\n";
 
 /// A directory with a compiled daemon and its library. It is in `/var/lib`, where the scan does not
 /// treat files as temporary.
-struct Lab {
+struct TestPrograms {
     dir: TempDir,
 }
 
 /// A child process that is killed on drop.
-struct Running(Child);
+struct ChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         self.0.kill().unwrap();
         self.0.wait().unwrap();
     }
 }
 
-impl Lab {
+impl TestPrograms {
     fn new() -> Self {
         let dir = tempfile::tempdir_in("/var/lib").unwrap();
-        let lab = Self { dir };
-        fs::write(lab.path("answer.c"), LIBRARY).unwrap();
-        fs::write(lab.path("daemon.c"), DAEMON).unwrap();
-        lab.compile(&["-shared", "-fPIC", "answer.c", "-o", "libanswer.so"]);
-        lab.compile(&["daemon.c", "-L.", "-lanswer", "-Wl,-rpath,$ORIGIN", "-o", "daemon"]);
-        lab
+        let programs = Self { dir };
+        fs::write(programs.path("answer.c"), LIBRARY_SOURCE).unwrap();
+        fs::write(programs.path("daemon.c"), DAEMON_SOURCE).unwrap();
+        programs.compile(&["-shared", "-fPIC", "answer.c", "-o", "libanswer.so"]);
+        programs.compile(&["daemon.c", "-L.", "-lanswer", "-Wl,-rpath,$ORIGIN", "-o", "daemon"]);
+        programs
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -56,7 +56,7 @@ impl Lab {
     }
 
     /// Replaces a file as dpkg does: writes `NAME.dpkg-new` and renames it over the original.
-    fn replace(&self, name: &str) {
+    fn replace_file(&self, name: &str) {
         let new = self.path(&format!("{name}.dpkg-new"));
         fs::copy(self.path(name), &new).unwrap();
         fs::rename(&new, self.path(name)).unwrap();
@@ -64,75 +64,79 @@ impl Lab {
 }
 
 /// Starts the test daemon and waits for its startup line.
-fn start(command: &mut Command) -> Running {
+fn start_daemon(command: &mut Command) -> ChildGuard {
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
     BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
     assert_eq!(line, "42\n");
-    Running(child)
+    ChildGuard(child)
 }
 
 /// Returns the PID and the stale file of each process in `running` that a scan reports. Other stale
 /// processes on the host are ignored.
-fn found(running: &[&Running]) -> Vec<(u32, PathBuf)> {
-    let scan = scan(Path::new("/proc")).unwrap();
-    assert!(scan.seen > 1, "{scan:?}");
-    let ours = |process: &Process| running.iter().any(|r| r.0.id() == process.pid);
-    let found = scan.stale.into_iter().filter(ours);
+fn scan_for_stale(running: &[&ChildGuard]) -> Vec<(u32, PathBuf)> {
+    let scan = scan_processes(Path::new("/proc")).unwrap();
+    assert!(scan.inspected > 1, "{scan:?}");
+    let is_test_process = |process: &StaleProcess| running.iter().any(|r| r.0.id() == process.pid);
+    let found = scan.stale.into_iter().filter(is_test_process);
     found.map(|process| (process.pid, PathBuf::from(process.file))).collect()
 }
 
 #[test]
-fn what_runs_on_a_replaced_library_is_found_and_nothing_else() {
-    let lab = Lab::new();
-    let old = start(&mut Command::new(lab.path("daemon")));
-    assert_eq!(found(&[&old]), []);
-    lab.replace("libanswer.so");
-    let new = start(&mut Command::new(lab.path("daemon")));
-    assert_eq!(found(&[&old, &new]), [(old.0.id(), lab.path("libanswer.so"))]);
+fn only_processes_that_use_a_replaced_library_are_stale() {
+    let programs = TestPrograms::new();
+    let old = start_daemon(&mut Command::new(programs.path("daemon")));
+    assert_eq!(scan_for_stale(&[&old]), []);
+    programs.replace_file("libanswer.so");
+    let new = start_daemon(&mut Command::new(programs.path("daemon")));
+    assert_eq!(scan_for_stale(&[&old, &new]), [(old.0.id(), programs.path("libanswer.so"))]);
 }
 
 #[test]
-fn what_runs_a_replaced_or_deleted_program_is_found() {
-    let lab = Lab::new();
-    fs::copy(lab.path("daemon"), lab.path("gone")).unwrap();
-    let old = start(&mut Command::new(lab.path("daemon")));
-    let gone = start(&mut Command::new(lab.path("gone")));
-    lab.replace("daemon");
-    fs::remove_file(lab.path("gone")).unwrap();
-    let expected = [(old.0.id(), lab.path("daemon")), (gone.0.id(), lab.path("gone"))];
-    assert_eq!(found(&[&old, &gone]), expected);
+fn processes_with_a_replaced_or_deleted_executable_are_stale() {
+    let programs = TestPrograms::new();
+    fs::copy(programs.path("daemon"), programs.path("gone")).unwrap();
+    let old = start_daemon(&mut Command::new(programs.path("daemon")));
+    let gone = start_daemon(&mut Command::new(programs.path("gone")));
+    programs.replace_file("daemon");
+    fs::remove_file(programs.path("gone")).unwrap();
+    let expected = [(old.0.id(), programs.path("daemon")), (gone.0.id(), programs.path("gone"))];
+    assert_eq!(scan_for_stale(&[&old, &gone]), expected);
 }
 
 #[test]
-fn a_file_that_another_one_was_mounted_over_is_found_where_that_was_done() {
-    let lab = Lab::new();
-    fs::copy(lab.path("libanswer.so"), lab.path("other.so")).unwrap();
-    let own = start(Command::new("unshare").arg("--mount").arg(lab.path("daemon")));
-    let host = start(&mut Command::new(lab.path("daemon")));
-    assert_eq!(found(&[&own, &host]), []);
+fn a_bind_mount_over_a_library_makes_it_stale_only_in_that_mount_namespace() {
+    let programs = TestPrograms::new();
+    fs::copy(programs.path("libanswer.so"), programs.path("other.so")).unwrap();
+    let unshared =
+        start_daemon(Command::new("unshare").arg("--mount").arg(programs.path("daemon")));
+    let host = start_daemon(&mut Command::new(programs.path("daemon")));
+    assert_eq!(scan_for_stale(&[&unshared, &host]), []);
     let mounted = Command::new("nsenter")
-        .args(["--mount", "--target", &own.0.id().to_string(), "mount", "--bind"])
-        .args([lab.path("other.so"), lab.path("libanswer.so")])
+        .args(["--mount", "--target", &unshared.0.id().to_string(), "mount", "--bind"])
+        .args([programs.path("other.so"), programs.path("libanswer.so")])
         .status();
     assert!(mounted.unwrap().success());
-    assert_eq!(found(&[&own, &host]), [(own.0.id(), lab.path("libanswer.so"))]);
+    assert_eq!(
+        scan_for_stale(&[&unshared, &host]),
+        [(unshared.0.id(), programs.path("libanswer.so"))]
+    );
 }
 
 #[test]
-fn what_has_another_root_is_counted_and_left_out() {
-    let lab = Lab::new();
-    fs::create_dir(lab.path("root")).unwrap();
-    lab.compile(&["-static", "daemon.c", "answer.c", "-o", "root/daemon"]);
-    let inside = start(Command::new("chroot").arg(lab.path("root")).arg("/daemon"));
-    lab.replace("root/daemon");
-    assert_eq!(found(&[&inside]), []);
-    assert!(scan(Path::new("/proc")).unwrap().elsewhere > 0);
+fn chrooted_processes_are_counted_but_not_reported_as_stale() {
+    let programs = TestPrograms::new();
+    fs::create_dir(programs.path("root")).unwrap();
+    programs.compile(&["-static", "daemon.c", "answer.c", "-o", "root/daemon"]);
+    let inside = start_daemon(Command::new("chroot").arg(programs.path("root")).arg("/daemon"));
+    programs.replace_file("root/daemon");
+    assert_eq!(scan_for_stale(&[&inside]), []);
+    assert!(scan_processes(Path::new("/proc")).unwrap().in_other_root > 0);
 }
 
 #[test]
-fn without_processes_to_look_at_it_says_so() {
+fn scanning_an_empty_proc_directory_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
-    let error = scan(dir.path()).unwrap_err();
+    let error = scan_processes(dir.path()).unwrap_err();
     assert!(error.to_string().starts_with("cannot read "), "{error}");
 }

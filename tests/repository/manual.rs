@@ -21,7 +21,7 @@ use clap_mangen::Man;
 use lockkeeper_rebootctl::Args;
 use roff::{Roff, bold, roman};
 
-const PAGES: &str = "docs/man";
+const MAN_DIR: &str = "docs/man";
 /// Each supported shell, and the path from which it loads `rebootctl`'s completions on Debian.
 const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Bash, "usr/share/bash-completion/completions/rebootctl"),
@@ -29,7 +29,7 @@ const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Fish, "usr/share/fish/vendor_completions.d/rebootctl.fish"),
 ];
 /// The exit codes of `rebootctl`, as defined in `src/rebootctl/error.rs`.
-const CODES: [(&str, &str); 7] = [
+const EXIT_CODES: [(&str, &str); 7] = [
     ("0", "Success."),
     ("1", "The command failed or was refused; the error message gives the reason."),
     ("2", "The command line is invalid."),
@@ -39,30 +39,30 @@ const CODES: [(&str, &str); 7] = [
     ("6", "rebootctl doctor found problems."),
 ];
 
-fn tree() -> &'static Path {
+fn repo_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// Asserts that the file at `path` has the expected content. With `BLESS` set, writes it first.
-fn is_current(path: &Path, wanted: &[u8]) {
+fn assert_up_to_date(path: &Path, expected: &[u8]) {
     if std::env::var_os("BLESS").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, wanted).unwrap();
+        fs::write(path, expected).unwrap();
     }
     let found = fs::read(path).unwrap_or_default();
-    let same = found == wanted;
+    let same = found == expected;
     assert!(same, "{}: run `BLESS=1 cargo test --test repository manual::`", path.display());
 }
 
-fn rebootctl() -> clap::Command {
+fn rebootctl_command() -> clap::Command {
     let mut command = Args::command();
     command.build();
     command
 }
 
 /// Renders the manual pages of `command` and all its subcommands into `rendered`, by file name.
-fn pages(command: &clap::Command, name: &str, found: &mut BTreeMap<String, Vec<u8>>) {
-    let below: Vec<_> = command
+fn render_pages(command: &clap::Command, name: &str, rendered: &mut BTreeMap<String, Vec<u8>>) {
+    let subcommands: Vec<_> = command
         .get_subcommands()
         .filter(|sub| !sub.is_hide_set() && sub.get_name() != "help")
         .collect();
@@ -78,21 +78,21 @@ fn pages(command: &clap::Command, name: &str, found: &mut BTreeMap<String, Vec<u
     if command.get_arguments().any(|argument| !argument.is_hide_set()) {
         man.render_options_section(&mut page).unwrap();
     }
-    if !below.is_empty() {
+    if !subcommands.is_empty() {
         man.render_subcommands_section(&mut page).unwrap();
     }
-    page.extend(ending(name).to_roff().into_bytes());
-    found.insert(format!("{name}.1"), page);
-    for sub in below {
-        pages(sub, &format!("{name}-{}", sub.get_name()), found);
+    page.extend(render_footer(name).to_roff().into_bytes());
+    rendered.insert(format!("{name}.1"), page);
+    for sub in subcommands {
+        render_pages(sub, &format!("{name}-{}", sub.get_name()), rendered);
     }
 }
 
 /// Renders the EXIT STATUS and SEE ALSO sections, which clap does not generate.
-fn ending(name: &str) -> Roff {
+fn render_footer(name: &str) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["EXIT STATUS"]);
-    for (code, meaning) in CODES {
+    for (code, meaning) in EXIT_CODES {
         roff.control("TP", []).text([bold(code)]).text([roman(meaning)]);
     }
     let parent = name.rsplit_once('-').map_or("lockkeeperd", |(parent, _)| parent);
@@ -108,38 +108,42 @@ fn ending(name: &str) -> Roff {
 
 #[test]
 fn each_command_has_its_page() {
-    let mut wanted = BTreeMap::new();
-    pages(&rebootctl(), "rebootctl", &mut wanted);
-    assert!(wanted.contains_key("rebootctl-channel-add.1"), "{:?}", wanted.keys());
-    for (name, page) in &wanted {
-        is_current(&tree().join(PAGES).join(name), page);
+    let mut expected = BTreeMap::new();
+    render_pages(&rebootctl_command(), "rebootctl", &mut expected);
+    assert!(expected.contains_key("rebootctl-channel-add.1"), "{:?}", expected.keys());
+    for (name, page) in &expected {
+        assert_up_to_date(&repo_root().join(MAN_DIR).join(name), page);
     }
-    let entries = fs::read_dir(tree().join(PAGES)).unwrap();
+    let entries = fs::read_dir(repo_root().join(MAN_DIR)).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let found: BTreeSet<_> = names.filter(|name| name.starts_with("rebootctl")).collect();
-    assert_eq!(found, wanted.into_keys().collect(), "remove the pages of commands that no longer exist");
+    assert_eq!(
+        found,
+        expected.into_keys().collect(),
+        "remove the pages of commands that no longer exist"
+    );
 }
 
 #[test]
-fn the_shells_complete_what_the_program_takes() {
+fn shell_completions_are_up_to_date() {
     // Filter out hidden commands, which `clap_complete` would otherwise offer.
     let all = Args::command();
     let visible = clap::Command::new("rebootctl")
         .version(env!("CARGO_PKG_VERSION"))
         .propagate_version(true)
         .subcommands(all.get_subcommands().filter(|command| !command.is_hide_set()));
-    for (shell, place) in COMPLETIONS {
+    for (shell, path) in COMPLETIONS {
         let mut script = Vec::new();
         generate(shell, &mut visible.clone(), "rebootctl", &mut script);
-        is_current(&tree().join("units").join(place), &script);
+        assert_up_to_date(&repo_root().join("units").join(path), &script);
     }
 }
 
 /// The configuration pages embed the shipped files, whose comments explain each key. Other tests
 /// check that those files match the defaults.
 #[test]
-fn the_pages_of_the_configuration_have_the_shipped_files() {
-    for (page, shipped, installed, what, reader) in [
+fn configuration_pages_match_the_shipped_files() {
+    for (page, shipped, installed, summary, program) in [
         (
             "lockkeeper.toml.5",
             "units/lockkeeper.toml",
@@ -159,9 +163,9 @@ fn the_pages_of_the_configuration_have_the_shipped_files() {
         let source = format!("lockkeeper {}", env!("CARGO_PKG_VERSION"));
         let mut roff = Roff::new();
         roff.control("TH", [&*name.to_uppercase(), "5", "", &*source, "lockkeeper"]);
-        roff.control("SH", ["NAME"]).text([roman(format!("{name} - {what}"))]);
+        roff.control("SH", ["NAME"]).text([roman(format!("{name} - {summary}"))]);
         roff.control("SH", ["SYNOPSIS"]).text([bold(installed)]);
-        if reader == "lockkeeperd" {
+        if program == "lockkeeperd" {
             roff.control("SH", ["DESCRIPTION"]).text([roman(
                 "Unknown keys are rejected. The files are read in this order, and later files override earlier \
                     ones: /usr/lib/lockkeeper/lockkeeper.toml, /etc/lockkeeper/lockkeeper.toml, and then the \
@@ -171,23 +175,23 @@ fn the_pages_of_the_configuration_have_the_shipped_files() {
             )]);
         }
         roff.control("SH", ["SHIPPED CONFIGURATION"]).control("EX", []);
-        for line in fs::read_to_string(tree().join(shipped)).unwrap().lines() {
+        for line in fs::read_to_string(repo_root().join(shipped)).unwrap().lines() {
             roff.text([roman(line)]);
         }
         roff.control("EE", []);
         roff.control("SH", ["SEE ALSO"]).text([
-            bold(reader),
+            bold(program),
             roman("(8), "),
             bold("rebootctl"),
             roman("(1), /usr/share/doc/lockkeeper/docs"),
         ]);
-        is_current(&tree().join(PAGES).join(page), roff.to_roff().as_bytes());
+        assert_up_to_date(&repo_root().join(MAN_DIR).join(page), roff.to_roff().as_bytes());
     }
 }
 
 /// The services' manual pages are not generated, so they can fall behind `--help`.
 #[test]
-fn the_pages_of_the_services_know_each_option() {
+fn service_pages_mention_every_option() {
     for (program, page) in [
         (env!("CARGO_BIN_EXE_lockkeeperd"), "lockkeeperd.8"),
         (env!("CARGO_BIN_EXE_lockkeeper-hub"), "lockkeeper-hub.8"),
@@ -197,15 +201,16 @@ fn the_pages_of_the_services_know_each_option() {
         let words = help.split(|c: char| c.is_whitespace() || c == ',');
         let options: BTreeSet<_> = words.filter(|word| word.starts_with("--")).collect();
         assert!(options.len() >= 3, "{help}");
-        let page = fs::read_to_string(tree().join(PAGES).join(page)).unwrap().replace('\\', "");
+        let page =
+            fs::read_to_string(repo_root().join(MAN_DIR).join(page)).unwrap().replace('\\', "");
         let missing: Vec<_> = options.into_iter().filter(|option| !page.contains(option)).collect();
         assert_eq!(missing, [""; 0], "{page}");
     }
 }
 
 #[test]
-fn every_page_can_be_read() {
-    let entries = fs::read_dir(tree().join(PAGES)).unwrap();
+fn every_page_renders_without_groff_warnings() {
+    let entries = fs::read_dir(repo_root().join(MAN_DIR)).unwrap();
     let pages: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     assert!(pages.len() > 40, "{pages:?}");
     for page in pages {
@@ -214,7 +219,7 @@ fn every_page_can_be_read() {
             .arg(&page)
             .output()
             .expect("groff (see `make deps`)");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && said.is_empty(), "{}: {said}", page.display());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && stderr.is_empty(), "{}: {stderr}", page.display());
     }
 }

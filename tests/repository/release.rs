@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 const MAINTAINER: &str = "Maintainer <maintainer@example.com>";
 /// A stand-in for `make deb` that builds an empty package with the version from `debian/changelog`.
-const BUILD: &str = r#"#!/bin/sh
+const STUB_BUILD_SCRIPT: &str = r#"#!/bin/sh
 set -e
 mkdir -p root/DEBIAN build
 version=$(dpkg-parsechangelog --show-field Version)
@@ -22,14 +22,14 @@ dpkg-deb --root-owner-group --build root build
 "#;
 
 /// A temporary maintainer environment: a git repository with one commit, and a signing key.
-struct Desk(TempDir);
+struct ReleaseEnv(TempDir);
 
-impl Desk {
+impl ReleaseEnv {
     fn new() -> Self {
-        let desk = Self(tempfile::tempdir().unwrap());
-        fs::create_dir(desk.path("gpg")).unwrap();
-        desk.run("chmod", &["700", "../gpg"]);
-        desk.run(
+        let release_env = Self(tempfile::tempdir().unwrap());
+        fs::create_dir(release_env.path("gpg")).unwrap();
+        release_env.run("chmod", &["700", "../gpg"]);
+        release_env.run(
             "gpg",
             &["--batch", "--passphrase", "", "--quick-generate-key", MAINTAINER, "ed25519", "sign"],
         );
@@ -43,27 +43,27 @@ impl Desk {
             "scripts/release",
             ".gitignore",
         ] {
-            let copy = desk.path("tree").join(file);
+            let copy = release_env.path("tree").join(file);
             fs::create_dir_all(copy.parent().unwrap()).unwrap();
             fs::copy(tree.join(file), copy).unwrap();
         }
         let version = env!("CARGO_PKG_VERSION");
-        desk.write(
+        release_env.write(
             "CHANGELOG.md",
             &format!("# Changelog\n\n## {version} — 2026-11-30\n\n### Added\n- All.\n"),
         );
-        desk.write(
+        release_env.write(
             "debian/changelog",
             &format!(
                 "lockkeeper ({version}) unstable; urgency=medium\n\n  * All.\n\n -- {MAINTAINER}  \
                  Mon, 30 Nov 2026 12:00:00 +0000\n"
             ),
         );
-        desk.write("scripts/small", BUILD);
-        desk.run("chmod", &["755", "scripts/small"]);
-        desk.run("git", &["init", "--quiet"]);
-        desk.commit();
-        desk
+        release_env.write("scripts/small", STUB_BUILD_SCRIPT);
+        release_env.run("chmod", &["755", "scripts/small"]);
+        release_env.run("git", &["init", "--quiet"]);
+        release_env.commit();
+        release_env
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -76,13 +76,13 @@ impl Desk {
         fs::write(file, text).unwrap();
     }
 
-    fn change(&self, file: &str, from: &str, to: &str) {
+    fn replace_in_file(&self, file: &str, from: &str, to: &str) {
         let text = fs::read_to_string(self.path("tree").join(file)).unwrap();
         assert!(text.contains(from), "{file}: {text}");
         self.write(file, &text.replacen(from, to, 1));
     }
 
-    fn command(&self, program: &str, arguments: &[&str]) -> Output {
+    fn run_unchecked(&self, program: &str, arguments: &[&str]) -> Output {
         let tree = self.path("tree");
         fs::create_dir_all(&tree).unwrap();
         Command::new(program)
@@ -98,15 +98,15 @@ impl Desk {
     }
 
     fn run(&self, program: &str, arguments: &[&str]) -> String {
-        let output = self.command(program, arguments);
-        assert!(output.status.success(), "{program} {arguments:?}: {}", said(&output));
+        let output = self.run_unchecked(program, arguments);
+        assert!(output.status.success(), "{program} {arguments:?}: {}", combined_output(&output));
         String::from_utf8(output.stdout).unwrap()
     }
 
     fn commit(&self) {
         self.run("git", &["add", "--all"]);
-        let me = ["-c", "user.name=M", "-c", "user.email=maintainer@example.com"];
-        self.run("git", &[&me[..], &["commit", "--quiet", "--message=All"]].concat());
+        let identity = ["-c", "user.name=M", "-c", "user.email=maintainer@example.com"];
+        self.run("git", &[&identity[..], &["commit", "--quiet", "--message=All"]].concat());
         for (key, value) in [
             ("user.name", "M"),
             ("user.email", "maintainer@example.com"),
@@ -118,37 +118,37 @@ impl Desk {
 
     /// Runs the release script, asserts that it fails without creating files or a tag, and returns
     /// its output.
-    fn refusal(&self) -> String {
-        let output = self.command("scripts/release", &[]);
-        assert_eq!(output.status.code(), Some(1), "{}", said(&output));
+    fn expect_refusal(&self) -> String {
+        let output = self.run_unchecked("scripts/release", &[]);
+        assert_eq!(output.status.code(), Some(1), "{}", combined_output(&output));
         assert!(!self.path("tree/build/release").exists());
         assert_eq!(self.run("git", &["tag"]), "");
-        said(&output)
+        combined_output(&output)
     }
 }
 
-impl Drop for Desk {
+impl Drop for ReleaseEnv {
     fn drop(&mut self) {
-        self.command("gpgconf", &["--kill", "all"]);
+        self.run_unchecked("gpgconf", &["--kill", "all"]);
     }
 }
 
-fn said(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat()
 }
 
 #[test]
-fn a_release_is_built_summed_signed_and_tagged() {
-    let desk = Desk::new();
+fn release_is_built_checksummed_signed_and_tagged() {
+    let release_env = ReleaseEnv::new();
     let version = env!("CARGO_PKG_VERSION");
-    let dry = desk.run("scripts/release", &["--dry-run"]);
+    let dry = release_env.run("scripts/release", &["--dry-run"]);
     assert!(dry.contains(&format!("{version} is ready")), "{dry}");
-    assert!(!desk.path("tree/build").exists(), "a dry run must not create files");
-    assert_eq!(desk.run("git", &["tag"]), "");
+    assert!(!release_env.path("tree/build").exists(), "a dry run must not create files");
+    assert_eq!(release_env.run("git", &["tag"]), "");
 
-    let folder = desk.run("scripts/release", &[]);
-    let folder = desk.path("tree").join(folder.trim());
-    let mut names: Vec<_> = fs::read_dir(&folder)
+    let release_dir = release_env.run("scripts/release", &[]);
+    let release_dir = release_env.path("tree").join(release_dir.trim());
+    let mut names: Vec<_> = fs::read_dir(&release_dir)
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
@@ -157,33 +157,41 @@ fn a_release_is_built_summed_signed_and_tagged() {
         (format!("lockkeeper_{version}_all.deb"), format!("lockkeeper-{version}.tar.gz"));
     assert_eq!(names, ["SHA256SUMS", "SHA256SUMS.asc", &source, &deb]);
     // Verify the checksums and the signature, as a user would after downloading the release.
-    let at = folder.to_str().unwrap();
-    desk.run(
+    let dir = release_dir.to_str().unwrap();
+    release_env.run(
         "sh",
         &[
             "-ec",
             &format!(
-                "cd {at} && sha256sum --check --strict SHA256SUMS && gpg --verify SHA256SUMS.asc"
+                "cd {dir} && sha256sum --check --strict SHA256SUMS && gpg --verify SHA256SUMS.asc"
             ),
         ],
     );
-    let sums = fs::read_to_string(folder.join("SHA256SUMS")).unwrap();
+    let sums = fs::read_to_string(release_dir.join("SHA256SUMS")).unwrap();
     assert!(sums.contains(&deb) && sums.contains(&source) && sums.lines().count() == 2, "{sums}");
-    desk.run("git", &["verify-tag", &format!("v{version}")]);
+    release_env.run("git", &["verify-tag", &format!("v{version}")]);
 
-    let again = desk.command("scripts/release", &[]);
-    assert!(!again.status.success() && said(&again).contains("there is a tag"), "{}", said(&again));
+    let again = release_env.run_unchecked("scripts/release", &[]);
+    assert!(
+        !again.status.success() && combined_output(&again).contains("there is a tag"),
+        "{}",
+        combined_output(&again)
+    );
 }
 
 #[test]
-fn what_does_not_agree_is_refused_all_at_once() {
-    let desk = Desk::new();
+fn all_release_problems_are_reported_at_once() {
+    let release_env = ReleaseEnv::new();
     let version = env!("CARGO_PKG_VERSION");
-    desk.change("CHANGELOG.md", "2026-11-30", "unreleased");
-    desk.change("debian/changelog", "unstable", "UNRELEASED");
-    desk.change("docs/man/rebootctl.1", &format!("lockkeeper {version}"), "lockkeeper 0.0.1");
-    desk.run("git", &["config", "user.signingkey", "stranger@example.com"]);
-    let said = desk.refusal();
+    release_env.replace_in_file("CHANGELOG.md", "2026-11-30", "unreleased");
+    release_env.replace_in_file("debian/changelog", "unstable", "UNRELEASED");
+    release_env.replace_in_file(
+        "docs/man/rebootctl.1",
+        &format!("lockkeeper {version}"),
+        "lockkeeper 0.0.1",
+    );
+    release_env.run("git", &["config", "user.signingkey", "stranger@example.com"]);
+    let output = release_env.expect_refusal();
     for problem in [
         "not committed",
         &format!("no date for {version}"),
@@ -191,31 +199,31 @@ fn what_does_not_agree_is_refused_all_at_once() {
         "BLESS=1",
         "no secret key stranger@example.com",
     ] {
-        assert!(said.contains(problem), "{problem}: {said}");
+        assert!(output.contains(problem), "{problem}: {output}");
     }
 }
 
 #[test]
-fn a_version_that_was_raised_in_one_place_only_is_refused() {
-    let desk = Desk::new();
+fn version_bumped_only_in_cargo_toml_is_refused() {
+    let release_env = ReleaseEnv::new();
     let version = format!("version = \"{}\"", env!("CARGO_PKG_VERSION"));
-    desk.change("Cargo.toml", &version, "version = \"99.0.0\"");
-    desk.commit();
-    let said = desk.refusal();
+    release_env.replace_in_file("Cargo.toml", &version, "version = \"99.0.0\"");
+    release_env.commit();
+    let output = release_env.expect_refusal();
     for problem in [
         "Cargo.lock has version",
         "debian/changelog begins",
         "CHANGELOG.md begins",
         "not with 99.0.0",
     ] {
-        assert!(said.contains(problem), "{problem}: {said}");
+        assert!(output.contains(problem), "{problem}: {output}");
     }
 }
 
 #[test]
-fn a_build_without_the_package_leaves_no_release() {
-    let desk = Desk::new();
-    desk.write("scripts/small", "#!/bin/sh\nmkdir build\n");
-    desk.commit();
-    assert!(desk.refusal().contains("left no package lockkeeper"));
+fn release_fails_if_the_build_produces_no_package() {
+    let release_env = ReleaseEnv::new();
+    release_env.write("scripts/small", "#!/bin/sh\nmkdir build\n");
+    release_env.commit();
+    assert!(release_env.expect_refusal().contains("left no package lockkeeper"));
 }

@@ -9,13 +9,13 @@ use semver::Version;
 use serde_json::Value;
 
 /// Parses a Rust version, treating `1.89` as `1.89.0`.
-fn version(text: &str) -> Version {
+fn parse_version(text: &str) -> Version {
     let zeros = ".0".repeat(2 - text.matches('.').count());
     Version::parse(&format!("{text}{zeros}")).unwrap()
 }
 
 #[test]
-fn no_crate_asks_for_a_newer_rust_than_ours() {
+fn no_dependency_requires_a_newer_rust_version() {
     let output = Command::new(env!("CARGO"))
         .args([
             "metadata",
@@ -27,13 +27,19 @@ fn no_crate_asks_for_a_newer_rust_than_ours() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let tree: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let crates = tree["packages"].as_array().unwrap();
+    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let crates = metadata["packages"].as_array().unwrap();
     assert!(crates.len() > 100, "found only {} crates", crates.len());
 
-    let ours = version(env!("CARGO_PKG_RUST_VERSION"));
-    let asks =
-        |one: &Value| Some((version(one["rust_version"].as_str()?), one["name"].to_string()));
-    let newer: Vec<_> = crates.iter().filter_map(asks).filter(|(rust, _)| *rust > ours).collect();
-    assert_eq!(newer, [], "raise rust-version in Cargo.toml, or use older versions of these crates");
+    let ours = parse_version(env!("CARGO_PKG_RUST_VERSION"));
+    let required_version = |package: &Value| {
+        Some((parse_version(package["rust_version"].as_str()?), package["name"].to_string()))
+    };
+    let newer: Vec<_> =
+        crates.iter().filter_map(required_version).filter(|(rust, _)| *rust > ours).collect();
+    assert_eq!(
+        newer,
+        [],
+        "raise rust-version in Cargo.toml, or use older versions of these crates"
+    );
 }

@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_agent::alerts::firing;
-use lockkeeper_config::settings::Alerts;
+use lockkeeper_agent::alerts::check_firing;
+use lockkeeper_config::settings::AlertSettings;
 use lockkeeper_core::workloads::health::Evidence;
 use lockkeeper_host::clock;
 use tempfile::TempDir;
@@ -46,15 +46,15 @@ struct Prometheus {
 impl Prometheus {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let at = |name: &str| dir.path().join(name);
-        fs::write(at("rules.yml"), RULES).unwrap();
-        fs::write(at("prometheus.yml"), CONFIG).unwrap();
+        let path = |name: &str| dir.path().join(name);
+        fs::write(path("rules.yml"), RULES).unwrap();
+        fs::write(path("prometheus.yml"), CONFIG).unwrap();
         // The port is free again once this listener is dropped, and is unlikely to be reused before
         // Prometheus binds it.
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let child = Command::new("prometheus")
-            .arg(format!("--config.file={}", at("prometheus.yml").display()))
-            .arg(format!("--storage.tsdb.path={}", at("data").display()))
+            .arg(format!("--config.file={}", path("prometheus.yml").display()))
+            .arg(format!("--storage.tsdb.path={}", path("data").display()))
             .arg(format!("--web.listen-address={address}"))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -63,9 +63,9 @@ impl Prometheus {
         Self { child, url: format!("http://{address}"), _dir: dir }
     }
 
-    fn alerts(&self, ignore: &[&str]) -> Alerts {
+    fn alert_settings(&self, ignore: &[&str]) -> AlertSettings {
         let ignore = ignore.iter().map(|name| (*name).to_owned()).collect();
-        Alerts { url: self.url.clone(), ignore, ca_file: None, token_file: None }
+        AlertSettings { url: self.url.clone(), ignore, ca_file: None, token_file: None }
     }
 }
 
@@ -78,40 +78,44 @@ impl Drop for Prometheus {
 
 /// Waits until Prometheus has evaluated its rules, and returns the sorted descriptions of the
 /// firing alerts.
-async fn settled(alerts: &Alerts) -> Vec<String> {
+async fn wait_for_firing_alerts(alerts: &AlertSettings) -> Vec<String> {
     let deadline = clock::since_boot() + Duration::from_secs(60);
     loop {
-        let seen = firing(alerts).await;
-        match seen {
+        let evidence = check_firing(alerts).await;
+        match evidence {
             Evidence::Yes { mut reasons } if reasons.len() > 1 || !alerts.ignore.is_empty() => {
                 reasons.sort();
                 return reasons;
             }
-            _ => assert!(clock::since_boot() < deadline, "{seen:?}"),
+            _ => assert!(clock::since_boot() < deadline, "{evidence:?}"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 #[tokio::test]
-async fn what_fires_at_a_real_server_is_a_reason_unless_it_is_ignored() {
+async fn firing_alerts_are_reported_unless_ignored() {
     let server = Prometheus::start();
-    let all = settled(&server.alerts(&[])).await;
+    let all = wait_for_firing_alerts(&server.alert_settings(&[])).await;
     assert_eq!(all, ["alert DiskFull is firing (db-1)", "alert Watchdog is firing"]);
-    let but_the_dog = settled(&server.alerts(&["Watch*"])).await;
-    assert_eq!(but_the_dog, ["alert DiskFull is firing (db-1)"]);
-    let none = firing(&server.alerts(&["Watchdog", "DiskFull"])).await;
+    let without_watchdog = wait_for_firing_alerts(&server.alert_settings(&["Watch*"])).await;
+    assert_eq!(without_watchdog, ["alert DiskFull is firing (db-1)"]);
+    let none = check_firing(&server.alert_settings(&["Watchdog", "DiskFull"])).await;
     assert_eq!(none, Evidence::No);
 }
 
 #[tokio::test]
-async fn a_server_that_is_gone_or_another_one_is_unknown() {
+async fn a_stopped_server_or_a_wrong_url_yields_unknown() {
     let mut server = Prometheus::start();
-    settled(&server.alerts(&[])).await;
-    let other = Alerts { url: format!("{}/graph", server.url), ..server.alerts(&[]) };
-    assert!(matches!(firing(&other).await, Evidence::Unknown { .. }), "the URL is not the Prometheus API");
+    wait_for_firing_alerts(&server.alert_settings(&[])).await;
+    let wrong_url =
+        AlertSettings { url: format!("{}/graph", server.url), ..server.alert_settings(&[]) };
+    assert!(
+        matches!(check_firing(&wrong_url).await, Evidence::Unknown { .. }),
+        "the URL is not the Prometheus API"
+    );
     server.child.kill().unwrap();
     server.child.wait().unwrap();
-    let gone = firing(&server.alerts(&[])).await;
+    let gone = check_firing(&server.alert_settings(&[])).await;
     assert!(matches!(&gone, Evidence::Unknown { why } if why.contains(&server.url)), "{gone:?}");
 }

@@ -9,5 +9,5 @@ mod lock_contract;
 mod migrate;
 
 // etcd fixtures shared by several test modules.
-mod fenced;
-mod guarded;
+mod restricted_etcd;
+mod tls_etcd;

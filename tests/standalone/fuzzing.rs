@@ -4,10 +4,10 @@
 
 use std::{fs, path::Path};
 
-use support::dice::Dice;
+use support::rng::SeededRng;
 
 /// Byte sequences that often trigger bugs in parsers.
-const PIECES: [&[u8]; 14] = [
+const TRICKY_TOKENS: [&[u8]; 14] = [
     b"null",
     b"-1",
     b"1e999",
@@ -26,16 +26,16 @@ const PIECES: [&[u8]; 14] = [
 
 /// Returns a random mutation of `seed`. It may splice in bytes from `others`, the seeds of the same
 /// fuzz target.
-fn variation(dice: &mut Dice, seed: &[u8], others: &[Vec<u8>]) -> Vec<u8> {
+fn mutate_seed(dice: &mut SeededRng, seed: &[u8], others: &[Vec<u8>]) -> Vec<u8> {
     let mut text = seed.to_vec();
-    for _ in 0..dice.within(1..=4) {
+    for _ in 0..dice.in_range(1..=4) {
         let at = dice.below(text.len() + 1);
         let end = (at + dice.below(24)).min(text.len());
         match dice.below(6) {
             0 if at < text.len() => text[at] ^= 1 << dice.below(8),
             1 => drop(text.drain(at..end)),
             2 => drop(text.splice(at..at, text[at..end].to_vec())),
-            3 => drop(text.splice(at..end, dice.pick(&PIECES).iter().copied())),
+            3 => drop(text.splice(at..end, dice.pick(&TRICKY_TOKENS).iter().copied())),
             4 => text.truncate(at),
             _ => {
                 let other = dice.pick(others);
@@ -48,78 +48,77 @@ fn variation(dice: &mut Dice, seed: &[u8], others: &[Vec<u8>]) -> Vec<u8> {
     text
 }
 
-fn seeds(name: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/seeds").join(name);
-    let mut paths: Vec<_> =
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+fn load_seeds(name: &str) -> Vec<Vec<u8>> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/seeds").join(name);
+    let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths.iter().map(|path| fs::read(path).unwrap()).collect()
 }
 
-fn try_all(name: &str, variations: u32) {
+fn run_fuzz_target(name: &str, mutations: u32) {
     let (_, body) = support::fuzz::ALL.iter().find(|(known, _)| *known == name).unwrap();
-    let seeds = seeds(name);
+    let seeds = load_seeds(name);
     for seed in &seeds {
         body(seed);
     }
-    let mut dice = Dice::new(7);
-    for _ in 0..variations {
+    let mut dice = SeededRng::new(7);
+    for _ in 0..mutations {
         let seed = dice.pick(&seeds).clone();
-        body(&variation(&mut dice, &seed, &seeds));
+        body(&mutate_seed(&mut dice, &seed, &seeds));
     }
 }
 
 #[test]
-fn listings() {
-    try_all("listing", 20_000);
+fn fuzz_channel_listings() {
+    run_fuzz_target("listing", 20_000);
 }
 
 #[test]
-fn releases() {
-    try_all("release", 20_000);
+fn fuzz_release_documents() {
+    run_fuzz_target("release", 20_000);
 }
 
 #[test]
-fn indexes_of_images() {
-    try_all("index", 20_000);
+fn fuzz_image_indexes() {
+    run_fuzz_target("index", 20_000);
 }
 
 #[test]
-fn graphs() {
-    try_all("graph", 20_000);
+fn fuzz_update_graphs() {
+    run_fuzz_target("graph", 20_000);
 }
 
 #[test]
-fn answers_of_omaha() {
-    try_all("omaha", 20_000);
+fn fuzz_omaha_responses() {
+    run_fuzz_target("omaha", 20_000);
 }
 
 #[test]
-fn semaphores() {
-    try_all("slots", 20_000);
+fn fuzz_lock_semaphores() {
+    run_fuzz_target("slots", 20_000);
 }
 
 #[test]
-fn requests_and_answers_of_fleetlock() {
-    try_all("fleetlock", 20_000);
+fn fuzz_fleetlock_requests_and_responses() {
+    run_fuzz_target("fleetlock", 20_000);
 }
 
 #[test]
-fn answers_of_prometheus() {
-    try_all("prometheus", 20_000);
+fn fuzz_prometheus_responses() {
+    run_fuzz_target("prometheus", 20_000);
 }
 
 #[test]
-fn keys_in_the_shipped_template() {
-    try_all("upstream", 5_000);
+fn fuzz_keys_in_the_shipped_template() {
+    run_fuzz_target("upstream", 5_000);
 }
 
 #[test]
-fn templates() {
-    try_all("template", 20_000);
+fn fuzz_templates() {
+    run_fuzz_target("template", 20_000);
 }
 
 #[test]
-fn signed_metadata() {
-    try_all("metadata", 300);
+fn fuzz_signed_metadata() {
+    run_fuzz_target("metadata", 300);
 }

@@ -15,19 +15,19 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_config::settings::LockChoice;
+use lockkeeper_config::settings::LockSelection;
 use lockkeeper_core::{
     container_images::recreate,
     cycle::{resume::resume, state::State},
-    images::{self, Name},
-    lock::{history::Entry, semaphore::Ticket},
+    images::{self, SlotName},
+    lock::{history::HistoryEntry, semaphore::Ticket},
     packages::plan::PlanId,
-    workloads::record::Record,
+    workloads::record::WorkloadRecord,
 };
 use lockkeeper_host::layout::Layout;
-use lockkeeper_images::storage::Place;
+use lockkeeper_images::storage::SlotStorage;
 use lockkeeper_lock::{NodeRecord, SlotStore, parse_slots};
-use lockkeeper_packages::plans::{self, Way};
+use lockkeeper_packages::plans::{self, Direction};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -35,22 +35,22 @@ use serde_json::Value;
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/released");
 
 /// A function that returns whether one of a plan's stored documents can be loaded.
-type Known = fn(&Layout, &PlanId) -> bool;
+type PlanDocumentCheck = fn(&Layout, &PlanId) -> bool;
 
-fn releases() -> Vec<PathBuf> {
-    let folders = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().path());
-    let folders: Vec<_> = folders.filter(|path| path.is_dir()).collect();
-    assert!(!folders.is_empty());
-    folders
+fn release_dirs() -> Vec<PathBuf> {
+    let dirs = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().path());
+    let dirs: Vec<_> = dirs.filter(|path| path.is_dir()).collect();
+    assert!(!dirs.is_empty());
+    dirs
 }
 
 /// Returns all files called `name` under `dir`, recursively.
-fn files(folder: &Path, name: &str) -> Vec<PathBuf> {
+fn find_files(dir: &Path, name: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).unwrap() {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            found.extend(files(&path, name));
+            found.extend(find_files(&path, name));
         } else if path.ends_with(name) {
             found.push(path);
         }
@@ -59,52 +59,58 @@ fn files(folder: &Path, name: &str) -> Vec<PathBuf> {
 }
 
 /// Returns the JSON paths of the values in `before` that are missing or different in `after`.
-fn lost(before: &Value, after: &Value, place: &str) -> Vec<String> {
+fn lost_values(before: &Value, after: &Value, json_path: &str) -> Vec<String> {
     match (before, after) {
         (Value::Object(before), Value::Object(after)) => {
             let below = |(key, value): (&String, &Value)| {
-                let place = format!("{place}.{key}");
+                let json_path = format!("{json_path}.{key}");
                 after.get(key).map_or_else(
-                    || if value.is_null() { Vec::new() } else { vec![place.clone()] },
-                    |now| lost(value, now, &place),
+                    || if value.is_null() { Vec::new() } else { vec![json_path.clone()] },
+                    |now| lost_values(value, now, &json_path),
                 )
             };
             before.iter().flat_map(below).collect()
         }
         (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
             let rows = before.iter().zip(after).enumerate();
-            rows.flat_map(|(at, (old, new))| lost(old, new, &format!("{place}[{at}]"))).collect()
+            rows.flat_map(|(at, (old, new))| lost_values(old, new, &format!("{json_path}[{at}]")))
+                .collect()
         }
         _ if before == after => Vec::new(),
-        _ => vec![format!("{place}: {before} is {after} now")],
+        _ => vec![format!("{json_path}: {before} is {after} now")],
     }
 }
 
 /// Parses `text` as a `T`, and asserts that serializing it again loses no value. `origin` labels
 /// the panic message.
-fn whole<T: Serialize + DeserializeOwned>(text: &str, place: &str) -> T {
-    let read: T = serde_json::from_str(text).unwrap_or_else(|error| panic!("{place}: {error}"));
-    let lost =
-        lost(&serde_json::from_str(text).unwrap(), &serde_json::to_value(&read).unwrap(), "");
-    assert!(lost.is_empty(), "{place}: {lost:?}");
+fn parse_losslessly<T: Serialize + DeserializeOwned>(text: &str, origin: &str) -> T {
+    let read: T = serde_json::from_str(text).unwrap_or_else(|error| panic!("{origin}: {error}"));
+    let lost = lost_values(
+        &serde_json::from_str(text).unwrap(),
+        &serde_json::to_value(&read).unwrap(),
+        "",
+    );
+    assert!(lost.is_empty(), "{origin}: {lost:?}");
     read
 }
 
 /// Calls [`parse_losslessly`] on every file called `name` in a release's samples.
-fn all_whole<T: Serialize + DeserializeOwned>(release: &Path, name: &str) -> Vec<T> {
-    let found = files(release, name);
+fn parse_all_losslessly<T: Serialize + DeserializeOwned>(release: &Path, name: &str) -> Vec<T> {
+    let found = find_files(release, name);
     assert!(!found.is_empty(), "no sample of {name}");
     found
         .iter()
-        .map(|path| whole(&fs::read_to_string(path).unwrap(), &path.display().to_string()))
+        .map(|path| {
+            parse_losslessly(&fs::read_to_string(path).unwrap(), &path.display().to_string())
+        })
         .collect()
 }
 
 #[test]
-fn an_agent_goes_on_from_every_phase_that_it_was_left_in() {
-    for release in releases() {
-        let states = all_whole::<State>(&release, "state.json");
-        let phases: BTreeSet<&str> = states.iter().map(|state| state.phase.word()).collect();
+fn agent_resumes_from_every_phase_stored_by_a_release() {
+    for release in release_dirs() {
+        let states = parse_all_losslessly::<State>(&release, "state.json");
+        let phases: BTreeSet<&str> = states.iter().map(|state| state.phase.name()).collect();
         assert!(phases.len() >= 16, "samples of {phases:?} only");
         for state in &states {
             let now = state.entered;
@@ -112,65 +118,73 @@ fn an_agent_goes_on_from_every_phase_that_it_was_left_in() {
                 resume(state.clone(), &state.boot_id, &support::builders::policy("web-1"), now)
                     .state;
             assert_eq!(resumed.denied, state.denied);
-            assert_eq!(resumed.phase.held().is_some(), state.phase.held().is_some());
+            assert_eq!(
+                resumed.phase.job_holding_slot().is_some(),
+                state.phase.job_holding_slot().is_some()
+            );
         }
-        all_whole::<LockChoice>(&release, "lock.json");
+        parse_all_losslessly::<LockSelection>(&release, "lock.json");
     }
 }
 
 #[test]
-fn what_ran_and_what_was_staged_is_still_known() {
-    for release in releases() {
-        all_whole::<Record>(&release, "record.json");
-        all_whole::<recreate::Journal>(&release, "recreated.json");
-        let documents: [(&str, Known); 6] = [
+fn workload_records_and_plans_from_releases_still_load() {
+    for release in release_dirs() {
+        parse_all_losslessly::<WorkloadRecord>(&release, "record.json");
+        parse_all_losslessly::<recreate::RecreateJournal>(&release, "recreated.json");
+        let documents: [(&str, PlanDocumentCheck); 6] = [
             ("plan.json", |layout, id| plans::load(layout, id).unwrap().id == *id),
-            ("chosen.json", |layout, id| plans::choice(layout, id).unwrap().is_some()),
-            ("back.json", |layout, id| plans::way_back(layout, id).unwrap().is_some()),
-            ("holds.json", |layout, id| plans::holds(layout, id).unwrap().is_some()),
-            ("result.json", |layout, id| plans::result(layout, id, Way::There).unwrap().is_some()),
+            ("chosen.json", |layout, id| plans::selection_rules_id(layout, id).unwrap().is_some()),
+            ("back.json", |layout, id| plans::load_rollback_plan(layout, id).unwrap().is_some()),
+            ("holds.json", |layout, id| plans::held_packages(layout, id).unwrap().is_some()),
+            ("result.json", |layout, id| {
+                plans::result(layout, id, Direction::Apply).unwrap().is_some()
+            }),
             ("back-result.json", |layout, id| {
-                plans::result(layout, id, Way::Back).unwrap().is_some()
+                plans::result(layout, id, Direction::Rollback).unwrap().is_some()
             }),
         ];
-        for (name, is_known) in documents {
-            let found = files(&release, name);
+        for (name, loads) in documents {
+            let found = find_files(&release, name);
             assert!(!found.is_empty(), "no sample of {name}");
             for file in found {
-                let folder = file.parent().unwrap();
-                let id: PlanId = whole(&format!("{:?}", folder.file_name().unwrap()), "name of the plan directory");
-                let layout = Layout::system(folder.parent().unwrap().parent().unwrap());
-                assert!(is_known(&layout, &id), "{}", file.display());
+                let dir = file.parent().unwrap();
+                let id: PlanId = parse_losslessly(
+                    &format!("{:?}", dir.file_name().unwrap()),
+                    "name of the plan directory",
+                );
+                let layout = Layout::system(dir.parent().unwrap().parent().unwrap());
+                assert!(loads(&layout, &id), "{}", file.display());
             }
         }
     }
 }
 
 #[test]
-fn what_other_machines_have_in_etcd_is_understood() {
-    for release in releases() {
+fn etcd_values_from_releases_still_parse() {
+    for release in release_dirs() {
         let (mut held, mut halted) = (0, 0);
-        for file in files(&release, "etcd.json") {
-            let place = file.display().to_string();
+        for file in find_files(&release, "etcd.json") {
+            let origin = file.display().to_string();
             let keys: Value = serde_json::from_str(&fs::read_to_string(&file).unwrap()).unwrap();
             for (key, value) in keys.as_object().unwrap() {
                 let text = value.as_str().unwrap();
                 if key.ends_with("/slots") {
-                    let slots = parse_slots(text.as_bytes(), &place).unwrap();
-                    let lost = lost(
+                    let slots = parse_slots(text.as_bytes(), &origin).unwrap();
+                    let lost = lost_values(
                         &serde_json::from_str(text).unwrap(),
                         &serde_json::to_value(&slots).unwrap(),
                         key,
                     );
-                    assert!(lost.is_empty(), "{place}: {lost:?}");
+                    assert!(lost.is_empty(), "{origin}: {lost:?}");
                     held += slots.holders.len();
                     halted += usize::from(slots.halt.is_some());
                 } else if key.contains("/history/") {
-                    whole::<Entry>(text, &place);
+                    parse_losslessly::<HistoryEntry>(text, &origin);
                 } else if key.contains("/queue/") {
-                    whole::<Ticket>(text, &place);
+                    parse_losslessly::<Ticket>(text, &origin);
                 } else if key.starts_with("/nodes/") {
-                    whole::<NodeRecord>(text, &place);
+                    parse_losslessly::<NodeRecord>(text, &origin);
                 }
             }
         }
@@ -179,10 +193,10 @@ fn what_other_machines_have_in_etcd_is_understood() {
 }
 
 #[tokio::test]
-async fn a_hub_still_knows_who_holds_a_slot() {
-    for release in releases() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("slots.redb");
+async fn hub_database_from_releases_keeps_its_slot_holders() {
+    for release in release_dirs() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("slots.redb");
         fs::copy(release.join("hub/slots.redb"), &file).unwrap();
         let store = SlotStore::Local(
             lockkeeper_hub::database::open(&file, Duration::from_secs(60)).unwrap(),
@@ -196,13 +210,13 @@ async fn a_hub_still_knows_who_holds_a_slot() {
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let path = entry.unwrap().path();
         let target = to.join(path.file_name().unwrap());
         if path.is_dir() {
-            copy(&path, &target);
+            copy_dir(&path, &target);
         } else {
             fs::copy(&path, &target).unwrap();
             // The publisher's private keys must have mode 0600, which git does not preserve.
@@ -212,44 +226,47 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_publisher_goes_on_in_the_folder_that_he_has() {
-    for release in releases() {
-        let folder = tempfile::tempdir().unwrap();
-        copy(&release.join("channel"), folder.path());
+fn channel_directory_from_releases_can_still_be_published() {
+    for release in release_dirs() {
+        let dir = tempfile::tempdir().unwrap();
+        copy_dir(&release.join("channel"), dir.path());
         let run = |arguments: &[&str]| -> Output {
             #[expect(clippy::disallowed_methods, reason = "the program under test")]
             let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_rebootctl"));
-            program.arg("channel").args(arguments).current_dir(folder.path()).output().unwrap()
+            program.arg("channel").args(arguments).current_dir(dir.path()).output().unwrap()
         };
-        let done = |arguments: &[&str]| -> String {
+        let run_ok = |arguments: &[&str]| -> String {
             let output = run(arguments);
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert!(output.status.success(), "{arguments:?}: {said}");
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert!(output.status.success(), "{arguments:?}: {stderr}");
             String::from_utf8(output.stdout).unwrap()
         };
-        let shown = done(&["show"]);
+        let shown = run_ok(&["show"]);
         for name in ["1.0.0", "1.1.0", "1.2.0", "it eats disks", "a new format"] {
             assert!(shown.contains(name), "{name} is not in\n{shown}");
         }
-        done(&["refresh"]);
-        done(&["promote", "1.0.0", "--from", "alpha", "--to", "beta"]);
-        fs::create_dir(folder.path().join("www")).unwrap();
-        done(&["publish", "www"]);
-        done(&["verify", "www", "--root", "public/metadata/1.root.json"]);
+        run_ok(&["refresh"]);
+        run_ok(&["promote", "1.0.0", "--from", "alpha", "--to", "beta"]);
+        fs::create_dir(dir.path().join("www")).unwrap();
+        run_ok(&["publish", "www"]);
+        run_ok(&["verify", "www", "--root", "public/metadata/1.root.json"]);
     }
 }
 
 #[test]
-fn image_slots_are_as_they_were_left() {
-    for release in releases() {
+fn image_slots_from_releases_still_load() {
+    for release in release_dirs() {
         let root = release.join("image-slots");
-        let place = Place::below(&root);
-        let [a, b] = [Name::A, Name::B].map(|name| place.found(name).unwrap());
-        assert!(a.good && a.tried.is_none() && !b.good && b.tried.is_some(), "{a:?} {b:?}");
-        assert_eq!(all_whole::<images::Record>(&root, "slot.json").len(), 2);
-        assert!(place.adopted().unwrap().unwrap().complete);
-        assert_eq!(place.default_before().unwrap(), Some(Name::A));
-        assert_eq!(place.offered().unwrap(), Some(b.record.unwrap().image));
-        assert!(place.is_denied(&"3".repeat(64)).unwrap());
+        let storage = SlotStorage::at_root(&root);
+        let [a, b] = [SlotName::A, SlotName::B].map(|name| storage.read_slot(name).unwrap());
+        assert!(
+            a.confirmed && a.armed_in_boot.is_none() && !b.confirmed && b.armed_in_boot.is_some(),
+            "{a:?} {b:?}"
+        );
+        assert_eq!(parse_all_losslessly::<images::SlotRecord>(&root, "slot.json").len(), 2);
+        assert!(storage.read_adoption().unwrap().unwrap().complete);
+        assert_eq!(storage.previous_default().unwrap(), Some(SlotName::A));
+        assert_eq!(storage.offered_image().unwrap(), Some(b.record.unwrap().image));
+        assert!(storage.is_denied(&"3".repeat(64)).unwrap());
     }
 }

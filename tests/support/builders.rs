@@ -10,14 +10,14 @@ use jiff::{
 use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
-        event::{Event, Outcome},
+        event::{EffectOutcome, Event},
         policy::Policy,
         rollback::RollbackRequest,
-        state::{Job, Phase, Staged, State, Task},
+        state::{Job, Phase, PhaseTask, StagedPlan, State},
         step::Step,
     },
     packages::plan::{PackageChange, Plan, PlanId, SystemImage},
-    time::{BootId, Mono, Now},
+    time::{BootId, MonotonicTime, Now},
     window::{Schedule, Window},
 };
 
@@ -33,7 +33,7 @@ pub fn wall(secs: i64) -> Timestamp {
 
 /// Builds an instant from wall-clock Unix seconds and monotonic milliseconds.
 pub fn now(wall_secs: i64, mono: u64) -> Now {
-    Now { wall: wall(wall_secs), mono: Mono(mono) }
+    Now { wall: wall(wall_secs), mono: MonotonicTime(mono) }
 }
 
 /// Returns a distinct boot id for each `n`.
@@ -56,14 +56,14 @@ pub fn plan(n: u32) -> Plan {
 }
 
 /// Returns a distinct system image plan for each `n`.
-pub fn image(n: u32) -> Plan {
+pub fn image_plan(n: u32) -> Plan {
     let sha256 = format!("{n:064x}");
-    Plan::of_image(SystemImage { version: format!("1.{}", n + 1), sha256, size: 1000 })
+    Plan::from_image(SystemImage { version: format!("1.{}", n + 1), sha256, size: 1000 })
 }
 
 /// Returns a daily maintenance window from 02:00 to 06:00 UTC; no cycle starts in its last 15
 /// minutes.
-pub fn nightly() -> Schedule {
+pub fn nightly_schedule() -> Schedule {
     let days = [
         Weekday::Monday,
         Weekday::Tuesday,
@@ -89,21 +89,21 @@ pub fn nightly() -> Schedule {
 }
 
 /// The id of the package selection rules that the test policy and staged plans share.
-pub const CHOICE: &str = "distribution";
+pub const SELECTION_RULES_ID: &str = "distribution";
 
 /// Returns a policy with the default delays, updates enabled, and the window of
 /// [`nightly_schedule`].
 pub fn policy(node: &str) -> Policy {
     Policy {
-        act: true,
-        schedule: nightly(),
-        check_first: Duration::from_secs(7 * 60),
+        may_act: true,
+        schedule: nightly_schedule(),
+        first_check_delay: Duration::from_secs(7 * 60),
         check_interval: Duration::from_secs(45 * 60),
         check_spread: Duration::from_secs(5 * 60),
         reboot_timeout: Duration::from_secs(600),
         verify_settle: Duration::from_secs(30),
         verify_timeout: Duration::from_secs(600),
-        choice: CHOICE.to_owned(),
+        selection_rules_id: SELECTION_RULES_ID.to_owned(),
         at_boot: false,
         roll_back: true,
         node: node.to_owned(),
@@ -118,7 +118,7 @@ pub fn job(plan: Option<PlanId>) -> Job {
         plan,
         reason: reason.to_owned(),
         always_reboot: false,
-        now: false,
+        immediate: false,
         at_boot: false,
         ..Job::default()
     }
@@ -132,48 +132,49 @@ pub fn rollback_request(plan: PlanId, now: bool) -> RollbackRequest {
 }
 
 /// Returns a fresh agent state at time `at`, whose next update check is an hour away.
-pub fn quiet(at: Now) -> State {
+pub fn idle_state(at: Now) -> State {
     let mut state = State::new("nonce".to_owned(), boot(1), at);
-    state.supply.next_check = at.mono.plus(Duration::from_secs(3600));
+    state.preparation.next_check = at.mono.plus(Duration::from_secs(3600));
     state
 }
 
 /// Returns an [`idle_state`] in which `plan(0)` is staged.
-pub fn staged(at: Now) -> State {
-    let mut state = quiet(at);
-    state.staged = Some(Staged { plan: plan(0), at: at.wall, choice: CHOICE.to_owned() });
+pub fn staged_state(at: Now) -> State {
+    let mut state = idle_state(at);
+    state.staged =
+        Some(StagedPlan { plan: plan(0), at: at.wall, choice: SELECTION_RULES_ID.to_owned() });
     state
 }
 
 /// Moves `state` to `phase`, with effect 7 running and 8 as the next effect id. The time of
 /// entering the phase is not changed.
-pub fn running(mut state: State, phase: Phase) -> State {
+pub fn with_running_effect(mut state: State, phase: Phase) -> State {
     state.phase = phase;
-    state.task = Task::Running { id: EffectId(7), tries: 0, since: None };
+    state.task = PhaseTask::Running { id: EffectId(7), tries: 0, since: None };
     state.next_effect = 8;
     state
 }
 
 /// Returns whether `event` completes the cycle effect that `state` is waiting for.
-pub fn answers(state: &State, event: &Event) -> bool {
+pub fn completes_running_effect(state: &State, event: &Event) -> bool {
     match (event, &state.task) {
-        (Event::Done { id, .. }, Task::Running { id: running, .. }) => id == running,
+        (Event::Done { id, .. }, PhaseTask::Running { id: running, .. }) => id == running,
         _ => false,
     }
 }
 
 /// Returns the event that reports the outcome of effect `id`.
-pub fn done(id: EffectId, outcome: Outcome) -> Event {
+pub fn done(id: EffectId, outcome: EffectOutcome) -> Event {
     Event::Done { id, outcome }
 }
 
 /// Returns the names of a step's effects, in order.
-pub fn words(step: &Step) -> Vec<&'static str> {
-    step.effects.iter().map(|(_, effect)| effect.word()).collect()
+pub fn effect_names(step: &Step) -> Vec<&'static str> {
+    step.effects.iter().map(|(_, effect)| effect.name()).collect()
 }
 
 /// Returns whether the effect belongs to update preparation (check and stage) rather than to the
 /// cycle.
-pub fn is_supply(effect: &Effect) -> bool {
+pub fn is_preparation(effect: &Effect) -> bool {
     matches!(effect, Effect::Check | Effect::Stage(_))
 }

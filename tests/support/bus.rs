@@ -61,7 +61,10 @@ impl Bus {
     /// Opens a new connection to the bus.
     pub async fn connect(&self) -> Connection {
         let connecting = connection::Builder::address(self.address.as_str()).build();
-        timeout(Duration::from_secs(20), connecting).await.expect("the bus accepts the connection in time").unwrap()
+        timeout(Duration::from_secs(20), connecting)
+            .await
+            .expect("the bus accepts the connection in time")
+            .unwrap()
     }
 }
 

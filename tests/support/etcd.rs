@@ -18,26 +18,26 @@ use crate::wait::eventually;
 /// Every member has a unique address, so fixed ports never collide between tests.
 pub const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-const SIDE_PORT: u16 = 2381;
+const ADMIN_PORT: u16 = 2381;
 
 /// An etcd cluster whose members are killed on drop.
 pub struct Cluster {
     members: Vec<Member>,
     /// Connection options, such as credentials, for the test's own admin clients.
-    beside: Option<ConnectOptions>,
+    admin_options: Option<ConnectOptions>,
     _dir: TempDir,
 }
 
 /// Access restrictions for an etcd member, in addition to the standard arguments.
 #[derive(Clone, Default)]
-pub struct Fence {
+pub struct AccessOptions {
     /// Additional command-line arguments for etcd.
     pub args: Vec<String>,
     /// Whether clients must use TLS. The test keeps plaintext access through the admin port.
     pub tls: bool,
     /// Whether the test runs its own proxy on the client port, so that etcd listens only on the
     /// admin port.
-    pub door: bool,
+    pub behind_proxy: bool,
 }
 
 struct Member {
@@ -46,18 +46,18 @@ struct Member {
     data: PathBuf,
     cluster: String,
     /// The path of the member's network namespace; `None` for the test's own.
-    space: Option<String>,
+    netns: Option<String>,
     /// Additional command-line arguments for etcd.
-    extra: Vec<String>,
-    fence: Fence,
+    extra_args: Vec<String>,
+    access: AccessOptions,
     process: Option<Child>,
 }
 
 /// The address and network namespace of an etcd member.
-pub struct Place {
+pub struct MemberLocation {
     pub address: String,
     /// The path of the network namespace; `None` for the test's own.
-    pub space: Option<String>,
+    pub netns: Option<String>,
 }
 
 impl Cluster {
@@ -68,48 +68,49 @@ impl Cluster {
 
     /// Starts `size` members with the `extra` arguments, and waits until they have a leader.
     pub async fn start_with(size: u8, extra: &[&str]) -> Self {
-        let here = |_| Place { address: own_address(), space: None };
-        Self::at((0..size).map(here).collect(), tempfile::tempdir().unwrap(), extra).await
+        let on_loopback = |_| MemberLocation { address: allocate_address(), netns: None };
+        Self::start_at((0..size).map(on_loopback).collect(), tempfile::tempdir().unwrap(), extra)
+            .await
     }
 
     /// Starts one member at each location, with data in `dir`, and waits until they have a leader.
-    pub async fn at(places: Vec<Place>, dir: TempDir, extra: &[&str]) -> Self {
-        Self::made(places, dir, extra, |_| Fence::default()).await
+    pub async fn start_at(locations: Vec<MemberLocation>, dir: TempDir, extra: &[&str]) -> Self {
+        Self::start_members(locations, dir, extra, |_| AccessOptions::default()).await
     }
 
     /// Starts `size` members, each with the access restrictions that `access` returns for its
     /// address.
-    pub async fn fenced(size: u8, fence: impl Fn(&str) -> Fence) -> Self {
-        let here = |_| Place { address: own_address(), space: None };
-        let places = (0..size).map(here).collect();
-        Self::made(places, tempfile::tempdir().unwrap(), &[], fence).await
+    pub async fn start_restricted(size: u8, access: impl Fn(&str) -> AccessOptions) -> Self {
+        let on_loopback = |_| MemberLocation { address: allocate_address(), netns: None };
+        let locations = (0..size).map(on_loopback).collect();
+        Self::start_members(locations, tempfile::tempdir().unwrap(), &[], access).await
     }
 
-    async fn made(
-        places: Vec<Place>,
+    async fn start_members(
+        locations: Vec<MemberLocation>,
         dir: TempDir,
         extra: &[&str],
-        fence: impl Fn(&str) -> Fence,
+        access: impl Fn(&str) -> AccessOptions,
     ) -> Self {
-        let named = places.iter().enumerate();
+        let named = locations.iter().enumerate();
         let cluster: Vec<_> =
             named.map(|(i, p)| format!("m{i}=http://{}:{PEER_PORT}", p.address)).collect();
-        let member = |(i, place): (usize, Place)| Member {
-            fence: fence(&place.address),
+        let member = |(i, location): (usize, MemberLocation)| Member {
+            access: access(&location.address),
             name: format!("m{i}"),
-            address: place.address,
+            address: location.address,
             data: dir.path().join(format!("m{i}")),
             cluster: cluster.join(","),
-            space: place.space,
-            extra: extra.iter().map(|&arg| arg.to_owned()).collect(),
+            netns: location.netns,
+            extra_args: extra.iter().map(|&arg| arg.to_owned()).collect(),
             process: None,
         };
-        let members = places.into_iter().enumerate().map(member).collect();
-        let mut cluster = Self { members, beside: None, _dir: dir };
+        let members = locations.into_iter().enumerate().map(member).collect();
+        let mut cluster = Self { members, admin_options: None, _dir: dir };
         for index in 0..cluster.members.len() {
             cluster.members[index].spawn();
         }
-        cluster.ready().await;
+        cluster.wait_until_ready().await;
         cluster
     }
 
@@ -119,13 +120,13 @@ impl Cluster {
     }
 
     /// Returns the plaintext URLs of all members, for the test's own admin tools.
-    pub fn side_doors(&self) -> Vec<String> {
-        self.members.iter().map(Member::side_door).collect()
+    pub fn admin_urls(&self) -> Vec<String> {
+        self.members.iter().map(Member::admin_url).collect()
     }
 
     /// Sets the credentials that the test's admin clients use from now on.
-    pub fn look_in_as(&mut self, user: &str, password: &str) {
-        self.beside = Some(ConnectOptions::new().with_user(user, password));
+    pub fn set_admin_credentials(&mut self, user: &str, password: &str) {
+        self.admin_options = Some(ConnectOptions::new().with_user(user, password));
     }
 
     pub fn address(&self, index: usize) -> std::net::IpAddr {
@@ -133,8 +134,8 @@ impl Cluster {
     }
 
     /// Returns the port on which a member accepts the test's admin tools.
-    pub fn side_port(&self, index: usize) -> u16 {
-        self.members[index].side_port()
+    pub fn admin_port(&self, index: usize) -> u16 {
+        self.members[index].admin_port()
     }
 
     /// Kills a member with SIGKILL, to simulate a power cut.
@@ -164,22 +165,22 @@ impl Cluster {
     /// Restarts a member as a single-member cluster (`--force-new-cluster`) that keeps its data.
     pub async fn restart_alone(&mut self, index: usize) {
         self.kill(index);
-        self.members[index].extra.push("--force-new-cluster".to_owned());
+        self.members[index].extra_args.push("--force-new-cluster".to_owned());
         self.restart(index);
-        self.members[index].extra.pop();
-        self.ready().await;
+        self.members[index].extra_args.pop();
+        self.wait_until_ready().await;
     }
 
     /// Adds a learner and returns its index. If `start` is false, the learner is registered but
     /// never runs.
     pub async fn add_learner(&mut self, start: bool) -> usize {
-        let address = own_address();
+        let address = allocate_address();
         let peer = format!("http://{address}:{PEER_PORT}");
         let client = self.client().await;
         // etcd rejects membership changes until its members have been connected for a few seconds.
         eventually("a learner may be added", || async {
-            let how = etcd_client::MemberAddOptions::new().with_is_learner();
-            client.clone().member_add([peer.as_str()], Some(how)).await.ok()
+            let options = etcd_client::MemberAddOptions::new().with_is_learner();
+            client.clone().member_add([peer.as_str()], Some(options)).await.ok()
         })
         .await;
         let index = self.members.len();
@@ -188,10 +189,10 @@ impl Cluster {
             name: format!("m{index}"),
             data: first.data.with_file_name(format!("m{index}")),
             cluster: format!("{},m{index}={peer}", first.cluster),
-            extra: vec!["--initial-cluster-state".to_owned(), "existing".to_owned()],
+            extra_args: vec!["--initial-cluster-state".to_owned(), "existing".to_owned()],
             address,
-            space: None,
-            fence: first.fence.clone(),
+            netns: None,
+            access: first.access.clone(),
             process: None,
         };
         if start {
@@ -206,7 +207,7 @@ impl Cluster {
         eventually("a leader", || async {
             for (index, member) in self.members.iter().enumerate() {
                 if member.process.is_some()
-                    && member.leads(self.beside.as_ref()).await == Some(true)
+                    && member.is_leader(self.admin_options.as_ref()).await == Some(true)
                 {
                     return Some(index);
                 }
@@ -217,16 +218,16 @@ impl Cluster {
     }
 
     /// Waits until every running member sees a leader.
-    pub async fn ready(&self) {
+    pub async fn wait_until_ready(&self) {
         for member in self.members.iter().filter(|m| m.process.is_some()) {
-            eventually("the member is up", || member.leads(self.beside.as_ref())).await;
+            eventually("the member is up", || member.is_leader(self.admin_options.as_ref())).await;
         }
     }
 
     /// Connects an admin client to the first running member.
     pub async fn client(&self) -> Client {
         let running = self.members.iter().find(|m| m.process.is_some()).unwrap();
-        Client::connect([running.side_door()], self.beside.clone()).await.unwrap()
+        Client::connect([running.admin_url()], self.admin_options.clone()).await.unwrap()
     }
 
     /// Connects a client to one member, with a short timeout in case that member is down.
@@ -245,32 +246,32 @@ impl Cluster {
 
 impl Member {
     fn url(&self) -> String {
-        let scheme = if self.fence.tls { "https" } else { "http" };
+        let scheme = if self.access.tls { "https" } else { "http" };
         format!("{scheme}://{}:{CLIENT_PORT}", self.address)
     }
 
-    fn side_door(&self) -> String {
-        format!("http://{}:{}", self.address, self.side_port())
+    fn admin_url(&self) -> String {
+        format!("http://{}:{}", self.address, self.admin_port())
     }
 
-    fn side_port(&self) -> u16 {
-        if self.fence.tls || self.fence.door { SIDE_PORT } else { CLIENT_PORT }
+    fn admin_port(&self) -> u16 {
+        if self.access.tls || self.access.behind_proxy { ADMIN_PORT } else { CLIENT_PORT }
     }
 
     /// Returns the value for etcd's `--listen-client-urls`.
-    fn doors(&self) -> String {
-        if self.fence.tls {
-            return format!("{},{}", self.url(), self.side_door());
+    fn listen_urls(&self) -> String {
+        if self.access.tls {
+            return format!("{},{}", self.url(), self.admin_url());
         }
-        self.side_door()
+        self.admin_url()
     }
 
     /// Builds the command that runs etcd. In another network namespace, etcd is killed when the
     /// spawning thread exits for any reason.
     #[expect(clippy::disallowed_methods, reason = "tests start their own processes")]
-    fn program(&self) -> Command {
+    fn etcd_command(&self) -> Command {
         let etcd = std::env::var_os("LOCKKEEPER_ETCD").unwrap_or_else(|| "etcd".into());
-        let Some(space) = &self.space else { return Command::new(etcd) };
+        let Some(space) = &self.netns else { return Command::new(etcd) };
         let mut enter = Command::new("nsenter");
         enter.arg(format!("--net={space}")).args(["setpriv", "--pdeathsig", "KILL"]).arg(etcd);
         enter
@@ -284,17 +285,22 @@ impl Member {
             .open(self.data.with_extension("log"))
             .unwrap();
         let child = self
-            .program()
+            .etcd_command()
             .args(["--name", &self.name, "--logger", "zap", "--log-level", "warn"])
             .arg("--data-dir")
             .arg(&self.data)
-            .args(["--listen-client-urls", &self.doors(), "--advertise-client-urls", &self.url()])
+            .args([
+                "--listen-client-urls",
+                &self.listen_urls(),
+                "--advertise-client-urls",
+                &self.url(),
+            ])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &self.cluster])
             // Short election timeouts, which also make etcd accept one-second leases.
             .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
-            .args(&self.extra)
-            .args(&self.fence.args)
+            .args(&self.extra_args)
+            .args(&self.access.args)
             .env_clear()
             .stdout(Stdio::null())
             .stderr(log)
@@ -316,16 +322,17 @@ impl Member {
     }
 
     /// Returns whether this member is the leader; `None` while it knows of no leader.
-    async fn leads(&self, who: Option<&ConnectOptions>) -> Option<bool> {
-        let options = who.cloned().unwrap_or_default().with_timeout(Duration::from_millis(500));
-        let mut client = Client::connect([self.side_door()], Some(options)).await.ok()?;
+    async fn is_leader(&self, credentials: Option<&ConnectOptions>) -> Option<bool> {
+        let options =
+            credentials.cloned().unwrap_or_default().with_timeout(Duration::from_millis(500));
+        let mut client = Client::connect([self.admin_url()], Some(options)).await.ok()?;
         let status = client.status().await.ok().filter(|s| s.leader() != 0)?;
         Some(status.header()?.member_id() == status.leader())
     }
 
     async fn metrics(&self) -> String {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-        let to = (self.address.as_str(), self.side_port());
+        let to = (self.address.as_str(), self.admin_port());
         let mut stream = tokio::net::TcpStream::connect(to).await.unwrap();
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
         let mut text = String::new();
@@ -337,21 +344,21 @@ impl Member {
 impl Drop for Member {
     fn drop(&mut self) {
         self.kill();
-        TAKEN.lock().unwrap().remove(&self.address);
+        ADDRESSES_IN_USE.lock().unwrap().remove(&self.address);
     }
 }
 
 /// The loopback addresses that etcd members of this process are using.
-static TAKEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+static ADDRESSES_IN_USE: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Allocates a free address in 127.0.0.0/8, built from the process id and a wrapping counter.
-fn own_address() -> String {
+fn allocate_address() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();
     (0..=u8::MAX)
         .map(|_| NEXT.fetch_add(1, Ordering::Relaxed))
         .filter(|&last| last != 0)
         .map(|last| format!("127.{high}.{low}.{last}"))
-        .find(|address| TAKEN.lock().unwrap().insert(address.clone()))
+        .find(|address| ADDRESSES_IN_USE.lock().unwrap().insert(address.clone()))
         .expect("more members than addresses")
 }

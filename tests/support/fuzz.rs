@@ -8,63 +8,70 @@ use std::{cell::OnceCell, collections::BTreeMap, fs, path::Path, time::Duration}
 
 use jiff::Timestamp;
 use lockkeeper_agent::alerts;
-use lockkeeper_channel::{client::Client, folder::Folder};
+use lockkeeper_channel::{client::ChannelClient, directory::DirectoryTransport};
 use lockkeeper_core::{
     channel::{
-        allowed::{Allowed, NewerVersions},
-        choose::{Node, choose},
-        graph::Graph,
-        index::Index,
-        listing::Listing,
-        omaha::response::{Offer, Response},
+        allowed::{AllowedPackages, NewerVersions},
+        choose::{ChannelNode, choose_release},
+        graph::UpdateGraph,
+        index::ChunkIndex,
+        listing::ChannelListing,
+        omaha::response::{OmahaOffer, OmahaResponse},
         release::Release,
     },
     fleet::{
         messages::{
-            digest::{IfEmpty, digest},
-            message::Message,
+            digest::{EmptyDigestPolicy, build_digest},
+            message::Notification,
             webhook,
         },
-        overview::{Fleet, Machine},
+        overview::{Fleet, FleetMachine},
     },
     lock::semaphore::is_group_name,
     packages::choice::Distribution,
-    template::{Keys, Template, Value},
+    template::{Template, TemplateKeys, TemplateValue},
     workloads::health::Evidence,
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
-    fleetlock::wire::{LONGEST_GROUP, LONGEST_ID, NodeRequest, Problem, Request},
+    fleetlock::wire::{
+        FleetLockProblem, LockRequest, MAX_GROUP_NAME_BYTES, MAX_ID_BYTES, NodeRequest,
+    },
     parse_slots,
 };
-use lockkeeper_publish::{Lifetimes, Publisher};
+use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
 use semver::Version;
 
 /// Fuzzes a channel's release listing. An accepted listing must round-trip, and no release chosen
 /// from it may skip a barrier, be recalled, or be a downgrade that the listing does not allow.
 pub fn listing(data: &[u8]) {
-    let Ok(listing) = Listing::parse(data, "stable") else { return };
+    let Ok(listing) = ChannelListing::parse(data, "stable") else { return };
     let text = serde_json::to_vec(&listing).unwrap();
-    assert_eq!(Listing::parse(&text, "stable").unwrap(), listing);
-    let runs: Vec<_> = listing.releases.iter().map(|offer| Some(offer.version.clone())).collect();
-    for current in runs.into_iter().chain([None, Some(Version::new(1, 0, 0))]).take(6) {
+    assert_eq!(ChannelListing::parse(&text, "stable").unwrap(), listing);
+    let versions: Vec<_> =
+        listing.releases.iter().map(|offer| Some(offer.version.clone())).collect();
+    for current in versions.into_iter().chain([None, Some(Version::new(1, 0, 0))]).take(6) {
         for second in [0, 1_800_000_000] {
-            decide(&listing, current.clone(), Timestamp::from_second(second).unwrap());
+            check_release_choice(
+                &listing,
+                current.clone(),
+                Timestamp::from_second(second).unwrap(),
+            );
         }
     }
 }
 
-fn decide(listing: &Listing, current: Option<Version>, now: Timestamp) {
-    let node = Node {
+fn check_release_choice(listing: &ChannelListing, current: Option<Version>, now: Timestamp) {
+    let node = ChannelNode {
         id: "0123".to_owned(),
         current,
         partial: None,
-        agent: Version::new(1, 0, 0),
+        agent_version: Version::new(1, 0, 0),
         within: None,
         denied: [Version::new(1, 1, 0)].into(),
-        paced: None,
+        pacing: None,
     };
-    let choice = choose(listing, &node, now);
+    let choice = choose_release(listing, &node, now);
     for held in &choice.held {
         assert!(!held.to_string().is_empty());
     }
@@ -73,14 +80,15 @@ fn decide(listing: &Listing, current: Option<Version>, now: Timestamp) {
     assert!(target.recalled.is_none() && !node.denied.contains(&target.version));
     if let Some(current) = &node.current {
         assert_ne!(target.version, *current);
-        let back = listing.offer(current).and_then(|offer| listing.way_back(offer));
-        assert!(target.version > *current || back == Some(target));
+        let rollback_target =
+            listing.offer(current).and_then(|offer| listing.rollback_target(offer));
+        assert!(target.version > *current || rollback_target == Some(target));
     }
-    let passed = |barrier: &Version| {
-        *barrier < target.version && node.current.as_ref().is_none_or(|runs| *barrier > *runs)
+    let is_skipped = |barrier: &Version| {
+        *barrier < target.version && node.current.as_ref().is_none_or(|current| *barrier > *current)
     };
-    let barriers = listing.releases.iter().filter(|offer| offer.holds().is_some());
-    assert!(!barriers.map(|offer| &offer.version).any(passed), "a barrier release was skipped");
+    let barriers = listing.releases.iter().filter(|offer| offer.active_barrier().is_some());
+    assert!(!barriers.map(|offer| &offer.version).any(is_skipped), "a barrier release was skipped");
 }
 
 /// Fuzzes a release document. An accepted release must round-trip, have no path or line separators
@@ -94,15 +102,20 @@ pub fn release(data: &[u8]) {
         let id = set.distribution.clone();
         let codename = set.codename.clone();
         let system = Distribution { id, codename, ..Distribution::default() };
-        let allowed =
-            Allowed::by("stable", &release, &(system, set.arch.clone()), &[], NewerVersions::Keep);
+        let allowed = AllowedPackages::from_release(
+            "stable",
+            &release,
+            &(system, set.arch.clone()),
+            &[],
+            NewerVersions::Keep,
+        );
         for package in &set.packages {
-            let word = |text: &str| !text.contains(['/', '\n', ' ', '\0']) && !text.is_empty();
-            assert!(word(&package.name) && word(&package.arch) && word(&package.version));
-            assert_eq!(allowed.objection(&package.key(), &package.version), None);
-            assert!(allowed.objection(&package.key(), "0~other").is_some());
-            assert_eq!(allowed.file_objection(&package.key(), Some(&package.sha256)), None);
-            assert!(allowed.file_objection(&package.key(), None).is_some());
+            let is_safe = |text: &str| !text.contains(['/', '\n', ' ', '\0']) && !text.is_empty();
+            assert!(is_safe(&package.name) && is_safe(&package.arch) && is_safe(&package.version));
+            assert_eq!(allowed.version_exclusion(&package.key(), &package.version), None);
+            assert!(allowed.version_exclusion(&package.key(), "0~other").is_some());
+            assert_eq!(allowed.digest_exclusion(&package.key(), Some(&package.sha256)), None);
+            assert!(allowed.digest_exclusion(&package.key(), None).is_some());
         }
     }
 }
@@ -110,45 +123,47 @@ pub fn release(data: &[u8]) {
 /// Fuzzes an image's chunk index. An accepted index must serialize to the same bytes, and cover the
 /// image and the data file without gaps.
 pub fn index(data: &[u8]) {
-    let Ok(index) = Index::parse(data) else { return };
-    assert_eq!(index.write(), data);
+    let Ok(index) = ChunkIndex::parse(data) else { return };
+    assert_eq!(index.to_bytes(), data);
     let mut end = 0;
-    for (number, at) in index.places() {
+    for (number, at) in index.placements() {
         assert_eq!(at, end);
-        end += u64::from(index.pieces()[number as usize].length);
+        end += u64::from(index.chunks()[number as usize].length);
     }
-    assert_eq!(end, index.size());
+    assert_eq!(end, index.image_size());
     let mut end = 0;
-    for (number, piece) in index.pieces().iter().enumerate() {
-        assert_eq!(piece.offset, end);
-        end += u64::from(piece.packed);
-        assert_eq!(index.find(&piece.digest), u32::try_from(number).ok());
+    for (number, chunk) in index.chunks().iter().enumerate() {
+        assert_eq!(chunk.offset, end);
+        end += u64::from(chunk.compressed_length);
+        assert_eq!(index.find_chunk(&chunk.digest), u32::try_from(number).ok());
     }
-    assert_eq!(end, index.packed_size());
+    assert_eq!(end, index.data_file_size());
 }
 
 /// Fuzzes a Cincinnati update graph. A new node must never start at a dead-end version, unless that
 /// is the newest one.
 pub fn graph(data: &[u8]) {
-    let Ok(graph) = Graph::parse(data) else { return };
-    let beginnings = graph.next(None);
-    let ends = beginnings.iter().filter(|one| graph.next(Some(one)).is_empty());
-    assert!(ends.take(2).all(|end| Some(end) == beginnings.last()));
+    let Ok(graph) = UpdateGraph::parse(data) else { return };
+    let start_versions = graph.next_releases(None);
+    let dead_ends =
+        start_versions.iter().filter(|version| graph.next_releases(Some(version)).is_empty());
+    assert!(dead_ends.take(2).all(|end| Some(end) == start_versions.last()));
 }
 
 /// Fuzzes an Omaha response. An offer must be the single version that the response names, and error
 /// messages must not contain control characters.
 pub fn omaha(data: &[u8]) {
-    let said = |why: String| assert!(!why.is_empty() && !why.contains(char::is_control));
-    match Response::parse(data, "{0123}") {
+    let assert_printable =
+        |why: String| assert!(!why.is_empty() && !why.contains(char::is_control));
+    match OmahaResponse::parse(data, "{0123}") {
         Ok(response) => match response.offer() {
-            Ok(Offer::Release(version)) => {
+            Ok(OmahaOffer::Release(version)) => {
                 assert_eq!(response.check.unwrap().versions, [version.to_string()]);
             }
-            Ok(Offer::Nothing(_) | Offer::Underway) => {}
-            Err(why) => said(why.to_string()),
+            Ok(OmahaOffer::NoUpdate(_) | OmahaOffer::InProgress) => {}
+            Err(why) => assert_printable(why.to_string()),
         },
-        Err(why) => said(why.to_string()),
+        Err(why) => assert_printable(why.to_string()),
     }
 }
 
@@ -157,7 +172,7 @@ pub fn slots(data: &[u8]) {
     let Ok(slots) = parse_slots(data, "/slots") else { return };
     let text = serde_json::to_vec(&slots).unwrap();
     assert_eq!(parse_slots(&text, "/slots").unwrap(), slots);
-    assert!(slots.available() <= slots.max);
+    assert!(slots.available_slots() <= slots.max);
 }
 
 /// Fuzzes `FleetLock` requests and error responses.
@@ -165,8 +180,11 @@ pub fn fleetlock(data: &[u8]) {
     if let Ok(NodeRequest { id, record: Some(record) }) = serde_json::from_slice(data) {
         // Building a digest message exercises both the evaluation of the node record and the
         // forecast.
-        let fleet = Fleet { machines: [(id, Machine::heard(record))].into(), ..Fleet::default() };
-        let message = digest(&fleet, Timestamp::MIN, Timestamp::UNIX_EPOCH, IfEmpty::Send).unwrap();
+        let fleet =
+            Fleet { machines: [(id, FleetMachine::reporting(record))].into(), ..Fleet::default() };
+        let message =
+            build_digest(&fleet, Timestamp::MIN, Timestamp::UNIX_EPOCH, EmptyDigestPolicy::Send)
+                .unwrap();
         assert!(
             !message
                 .lines
@@ -175,22 +193,22 @@ pub fn fleetlock(data: &[u8]) {
                 .any(|line| line.contains(char::is_control))
         );
     }
-    if let Ok(Request { client_params: who }) = serde_json::from_slice(data)
-        && who.mistake().is_none()
+    if let Ok(LockRequest { client_params: params }) = serde_json::from_slice(data)
+        && params.validation_error().is_none()
     {
-        assert!(!who.id.is_empty() && who.id.len() <= LONGEST_ID);
-        assert!(is_group_name(&who.group) && who.group.len() <= LONGEST_GROUP);
+        assert!(!params.id.is_empty() && params.id.len() <= MAX_ID_BYTES);
+        assert!(is_group_name(&params.group) && params.group.len() <= MAX_GROUP_NAME_BYTES);
     }
-    if let Ok(problem) = serde_json::from_slice::<Problem>(data) {
+    if let Ok(problem) = serde_json::from_slice::<FleetLockProblem>(data) {
         let text = serde_json::to_vec(&problem).unwrap();
-        assert_eq!(serde_json::from_slice::<Problem>(&text).unwrap(), problem);
+        assert_eq!(serde_json::from_slice::<FleetLockProblem>(&text).unwrap(), problem);
     }
 }
 
 /// Fuzzes a Prometheus response. Only a successful response may be read as "no alert is firing",
 /// and reasons must not contain control characters.
 pub fn prometheus(data: &[u8]) {
-    match alerts::judge(data, &["Watchdog".to_owned()]) {
+    match alerts::evaluate_response(data, &["Watchdog".to_owned()]) {
         Ok(Evidence::No) => {
             // Fields that the parser ignores need not be valid UTF-8.
             let text = String::from_utf8_lossy(data);
@@ -214,9 +232,10 @@ pub fn upstream(data: &[u8]) {
     let found: BTreeMap<String, String> =
         pairs.map(|(key, value)| (format!("/k{key}"), value.to_owned())).collect();
     let wanted = ["service", "address", "name"].map(|top| format!("/{top}"));
-    let (keys, _left_out) = Keys::below("/k", &wanted, &found).plain();
+    let (keys, _left_out) =
+        TemplateKeys::select_under_prefix("/k", &wanted, &found).partition_safe();
     let template = Template::parse(shipped).unwrap();
-    let Ok(text) = template.render(&Value::Nothing, &keys) else { return };
+    let Ok(text) = template.render(&TemplateValue::Nil, &keys) else { return };
     for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
         let braces = line.chars().filter(|letter| "{};".contains(*letter)).count();
         assert!(braces <= 1, "more than one directive in {line:?}");
@@ -226,13 +245,15 @@ pub fn upstream(data: &[u8]) {
 /// Fuzzes an administrator's template. Rendering must terminate with either text or an error.
 pub fn template(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    if let Ok(body) = webhook::body(&text, &Message::test(&text, Timestamp::UNIX_EPOCH), "topic") {
+    if let Ok(body) =
+        webhook::render_body(&text, &Notification::test(&text, Timestamp::UNIX_EPOCH), "topic")
+    {
         serde_json::from_str::<serde_json::Value>(&body).unwrap();
     }
     let Ok(template) = Template::parse(&text) else { return };
     let found = BTreeMap::from([("/a/b".to_owned(), "1".to_owned())]);
-    let keys = Keys::below("", &["/a".to_owned()], &found);
-    if let Err(error) = template.render(&Value::Nothing, &keys) {
+    let keys = TemplateKeys::select_under_prefix("", &["/a".to_owned()], &found);
+    if let Err(error) = template.render(&TemplateValue::Nil, &keys) {
         assert!(!error.to_string().ends_with(": "));
     }
 }
@@ -244,27 +265,29 @@ pub fn template(data: &[u8]) {
 /// bytes to insert.
 pub fn metadata(data: &[u8]) {
     thread_local! {
-        static SIGNED: OnceCell<Signed> = const { OnceCell::new() };
+        static SIGNED: OnceCell<SignedChannel> = const { OnceCell::new() };
     }
-    SIGNED.with(|signed| signed.get_or_init(Signed::new).with(data));
+    SIGNED.with(|signed| signed.get_or_init(SignedChannel::new).check_tampering(data));
 }
 
-struct Signed {
+struct SignedChannel {
     dir: tempfile::TempDir,
     runtime: tokio::runtime::Runtime,
     documents: Vec<(String, Vec<u8>)>,
 }
 
-impl Signed {
+impl SignedChannel {
     fn new() -> Self {
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let folder = dir.path().join("channel");
+        let channel_dir = dir.path().join("channel");
         let names = ["stable".to_owned()];
-        let lasting = Lifetimes::default();
+        let lifetimes = SignatureLifetimes::default();
         let now = clock::wall() - Duration::from_secs(60);
-        runtime.block_on(Publisher::create(&folder, &names, (1, 1), lasting, now)).unwrap();
-        let public = folder.join("public");
+        runtime
+            .block_on(ChannelPublisher::create(&channel_dir, &names, (1, 1), lifetimes, now))
+            .unwrap();
+        let public = channel_dir.join("public");
         let mut documents = Vec::new();
         for part in ["metadata", "targets"] {
             for entry in fs::read_dir(public.join(part)).unwrap() {
@@ -278,26 +301,28 @@ impl Signed {
         Self { dir, runtime, documents }
     }
 
-    fn with(&self, data: &[u8]) {
-        let [which, goes, high, low, comes @ ..] = data else { return };
-        let (name, signed) = &self.documents[usize::from(*which) % self.documents.len()];
+    fn check_tampering(&self, data: &[u8]) {
+        let [document_index, delete_count, high, low, inserted @ ..] = data else { return };
+        let (name, signed) = &self.documents[usize::from(*document_index) % self.documents.len()];
         let at = usize::from(u16::from_be_bytes([*high, *low])) % (signed.len() + 1);
-        let end = (at + usize::from(*goes)).min(signed.len());
-        let forged = &[&signed[..at], comes, &signed[end..]].concat();
+        let end = (at + usize::from(*delete_count)).min(signed.len());
+        let forged = &[&signed[..at], inserted, &signed[end..]].concat();
         let public = self.dir.path().join("channel/public");
         fs::write(public.join(name), forged).unwrap();
-        let believed = self.runtime.block_on(self.read(&public));
+        let accepted = self.runtime.block_on(self.is_accepted(&public));
         fs::write(public.join(name), signed).unwrap();
         // The client already trusts the first root, so it never reads that file from the channel.
-        let same = forged == signed || name == "metadata/1.root.json" || is_same(forged, signed);
-        assert!(!believed || same, "tampered {name} was accepted");
-        assert!(believed || forged != signed, "unmodified {name} was rejected");
+        let same = forged == signed
+            || name == "metadata/1.root.json"
+            || has_same_signed_content(forged, signed);
+        assert!(!accepted || same, "tampered {name} was accepted");
+        assert!(accepted || forged != signed, "unmodified {name} was rejected");
     }
 
-    async fn read(&self, public: &Path) -> bool {
+    async fn is_accepted(&self, public: &Path) -> bool {
         let store = tempfile::tempdir_in(self.dir.path()).unwrap();
-        let client = Client::new(&self.dir.path().join("root.json"), store.path());
-        match client.open(Folder::new(public)).await {
+        let client = ChannelClient::new(&self.dir.path().join("root.json"), store.path());
+        match client.open(DirectoryTransport::new(public)).await {
             Ok(channel) => channel.listing("stable").await.is_ok(),
             Err(_) => false,
         }
@@ -306,7 +331,7 @@ impl Signed {
 
 /// Returns whether two documents have the same signed content. Signatures do not cover JSON
 /// formatting.
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+fn has_same_signed_content(one: &[u8], other: &[u8]) -> bool {
     let signed = |text: &[u8]| -> Option<serde_json::Value> {
         let document: serde_json::Value = serde_json::from_slice(text).ok()?;
         document.get("signed").cloned()
@@ -315,10 +340,10 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// The entry point of a fuzz target.
-pub type Body = fn(&[u8]);
+pub type FuzzTarget = fn(&[u8]);
 
 /// All fuzz targets, with their names.
-pub const ALL: [(&str, Body); 11] = [
+pub const ALL: [(&str, FuzzTarget); 11] = [
     ("listing", listing),
     ("release", release),
     ("index", index),

@@ -2,39 +2,45 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lockkeeper_config::hub::Hub;
-use lockkeeper_hub::{Handler, Limits, Rules, Secrets, Server};
+use lockkeeper_config::hub::HubSettings;
+use lockkeeper_hub::{HubServer, ListenerSecrets, LockHandler, QueuePolicy, ServerLimits};
 use lockkeeper_lock::{
     SlotStore,
-    fleetlock::{FleetLockStore, Server as Reach},
+    fleetlock::{FleetLockServer as Reach, FleetLockStore},
 };
 use tokio::sync::watch;
 
 /// Hub queue settings without settle time or retry delay, so that tests need not wait.
-pub const RULES: Rules = Rules {
+pub const NO_DELAY_POLICY: QueuePolicy = QueuePolicy {
     ticket_ttl: Duration::from_secs(60),
     settle: Duration::ZERO,
-    ask_again: Duration::ZERO,
+    retry_after: Duration::ZERO,
 };
 
 /// Serves `store` until the test ends, and returns the hub's URL.
-pub async fn serve(store: SlotStore, rules: Rules) -> String {
-    serve_as(store, rules, &Hub::default(), Limits::default()).await
+pub async fn serve(store: SlotStore, rules: QueuePolicy) -> String {
+    serve_with_config(store, rules, &HubSettings::default(), ServerLimits::default()).await
 }
 
 /// Like [`serve`], but with the secrets configured in `hub` and the given limits.
-pub async fn serve_as(store: SlotStore, rules: Rules, hub: &Hub, limits: Limits) -> String {
-    let (_publish, secrets) = watch::channel(Arc::new(Secrets::load(hub).unwrap()));
+pub async fn serve_with_config(
+    store: SlotStore,
+    rules: QueuePolicy,
+    hub: &HubSettings,
+    limits: ServerLimits,
+) -> String {
+    let (_publish, secrets) = watch::channel(Arc::new(ListenerSecrets::load(hub).unwrap()));
     let address = "127.0.0.1:0".parse().unwrap();
-    let server = Server::bind(address, Handler::new(store, rules), secrets, limits).await.unwrap();
-    let address = server.address().unwrap();
+    let server =
+        HubServer::bind(address, LockHandler::new(store, rules), secrets, limits).await.unwrap();
+    let address = server.local_addr().unwrap();
     tokio::spawn(server.run(std::future::pending()));
     let scheme = if hub.tls.is_some() { "https" } else { "http" };
     format!("{scheme}://{address}")
 }
 
 /// Returns client settings for the hub at `url`, with a short poll interval.
-pub fn reach(url: &str) -> Reach {
+pub fn client_settings(url: &str) -> Reach {
     Reach {
         url: url.to_owned(),
         token_file: None,
@@ -47,10 +53,10 @@ pub fn reach(url: &str) -> Reach {
 
 /// Returns lockkeeper's own `FleetLock` client for the hub at `url`.
 pub fn client(url: &str) -> SlotStore {
-    SlotStore::FleetLock(FleetLockStore::new(&reach(url)))
+    SlotStore::FleetLock(FleetLockStore::new(&client_settings(url)))
 }
 
 /// Returns `rules` with the given settle time.
-pub fn with_settle(rules: Rules, settle: Duration) -> Rules {
-    Rules { settle, ..rules }
+pub fn with_settle(rules: QueuePolicy, settle: Duration) -> QueuePolicy {
+    QueuePolicy { settle, ..rules }
 }

@@ -3,7 +3,6 @@
 //! A helper that only one program uses stays in that program.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 #![allow(
-    missing_docs,
     clippy::missing_panics_doc,
     clippy::must_use_candidate,
     reason = "only tests call these helpers"
@@ -12,11 +11,11 @@
 pub mod builders;
 pub mod bus;
 pub mod claims;
-pub mod dice;
 pub mod etcd;
 pub mod fuzz;
 pub mod hub;
 pub mod proxy;
+pub mod rng;
 pub mod server;
 pub mod trace;
 pub mod wait;

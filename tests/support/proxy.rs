@@ -26,113 +26,113 @@ pub enum Fault {
 /// A fault-injecting proxy for one etcd member. Connections opened after the fault work normally.
 pub struct Proxy {
     address: SocketAddr,
-    road: Arc<Road>,
+    injector: Arc<FaultInjector>,
     task: JoinHandle<()>,
 }
 
 /// Fault state that is shared by all proxied connections of one client.
 #[derive(Default)]
-pub struct Road {
+pub struct FaultInjector {
     /// The trigger string and the fault to inject; cleared when it fires.
     armed: Mutex<Option<(String, Fault)>>,
-    happened: AtomicBool,
-    arrived: AtomicBool,
+    fault_fired: AtomicBool,
+    held_request_forwarded: AtomicBool,
     /// Replies are dropped on connections whose sequence number is below this value.
     lost_before: AtomicU64,
     connections: AtomicU64,
     /// Latency added in each direction, in milliseconds.
-    delay: AtomicU64,
-    go: Notify,
+    delay_ms: AtomicU64,
+    release: Notify,
     cuts: watch::Sender<u32>,
 }
 
 impl Proxy {
     /// Starts a proxy for `member` that injects `fault` at the first request containing `trigger`.
-    pub async fn to(member: IpAddr, trigger: &str, fault: Fault) -> Self {
-        let road = Arc::new(Road::default());
-        road.arm(trigger, fault);
-        Self::on(road, member).await
+    pub async fn with_fault(member: IpAddr, trigger: &str, fault: Fault) -> Self {
+        let injector = Arc::new(FaultInjector::default());
+        injector.arm(trigger, fault);
+        Self::with_injector(injector, member).await
     }
 
     /// Starts a proxy for `member` that shares its faults with all other proxies using the same
     /// `injector`.
-    pub async fn on(road: Arc<Road>, member: IpAddr) -> Self {
+    pub async fn with_injector(injector: Arc<FaultInjector>, member: IpAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let shared = road.clone();
+        let shared = injector.clone();
         let task = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(shared.clone().pass(client, member));
+                tokio::spawn(shared.clone().proxy_connection(client, member));
             }
         });
-        Self { address, road, task }
+        Self { address, injector, task }
     }
 
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    pub fn happened(&self) -> bool {
-        self.road.happened()
+    pub fn has_fault_fired(&self) -> bool {
+        self.injector.has_fault_fired()
     }
 
     /// Forwards the held request.
-    pub fn let_go(&self) {
-        self.road.let_go();
+    pub fn release_request(&self) {
+        self.injector.release_request();
     }
 
     /// Closes all open connections.
-    pub fn cut(&self) {
-        self.road.cut();
+    pub fn cut_connections(&self) {
+        self.injector.cut_connections();
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.task.abort();
-        self.cut();
+        self.cut_connections();
     }
 }
 
-impl Road {
+impl FaultInjector {
     /// Schedules `fault` for the next request that contains `trigger`.
     pub fn arm(&self, trigger: &str, fault: Fault) {
         *self.armed.lock().unwrap() = Some((trigger.to_owned(), fault));
     }
 
-    pub fn happened(&self) -> bool {
-        self.happened.load(Ordering::SeqCst)
+    pub fn has_fault_fired(&self) -> bool {
+        self.fault_fired.load(Ordering::SeqCst)
     }
 
     /// Forwards the held request, now or as soon as it arrives.
-    pub fn let_go(&self) {
-        self.go.notify_one();
+    pub fn release_request(&self) {
+        self.release.notify_one();
     }
 
-    pub fn arrived(&self) -> bool {
-        self.arrived.load(Ordering::SeqCst)
+    pub fn was_held_request_forwarded(&self) -> bool {
+        self.held_request_forwarded.load(Ordering::SeqCst)
     }
 
     /// Closes all open connections.
-    pub fn cut(&self) {
+    pub fn cut_connections(&self) {
         self.cuts.send_modify(|cuts| *cuts += 1);
     }
 
     /// Adds `delay` of latency in each direction.
-    pub fn slow(&self, delay: Duration) {
-        self.delay.store(delay.as_millis().try_into().unwrap(), Ordering::SeqCst);
+    pub fn set_latency(&self, delay: Duration) {
+        self.delay_ms.store(delay.as_millis().try_into().unwrap(), Ordering::SeqCst);
     }
 
-    async fn pass(self: Arc<Self>, client: TcpStream, member: IpAddr) {
+    async fn proxy_connection(self: Arc<Self>, client: TcpStream, member: IpAddr) {
         let mut cuts = self.cuts.subscribe();
-        let this = self.connections.fetch_add(1, Ordering::SeqCst);
+        let connection_id = self.connections.fetch_add(1, Ordering::SeqCst);
         let Ok(server) = TcpStream::connect((member, 2379)).await else { return };
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
         let both = async {
             tokio::join!(
-                self.requests(from_client, to_server),
-                self.replies(from_server, to_client, this)
+                self.forward_requests(from_client, to_server),
+                self.forward_replies(from_server, to_client, connection_id)
             )
         };
         tokio::select! {
@@ -142,7 +142,7 @@ impl Road {
     }
 
     /// Fires and returns the armed fault if `bytes` contain its trigger.
-    fn accident(&self, bytes: &[u8]) -> Option<Fault> {
+    fn fire_if_triggered(&self, bytes: &[u8]) -> Option<Fault> {
         let mut armed = self.armed.lock().unwrap();
         let (trigger, fault) = armed.as_ref()?;
         if !bytes.windows(trigger.len()).any(|w| w == trigger.as_bytes()) {
@@ -153,19 +153,19 @@ impl Road {
         if fault == Fault::LoseReplies {
             self.lost_before.store(self.connections.load(Ordering::SeqCst), Ordering::SeqCst);
         }
-        self.happened.store(true, Ordering::SeqCst);
+        self.fault_fired.store(true, Ordering::SeqCst);
         Some(fault)
     }
 
-    async fn requests(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+    async fn forward_requests(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
         let mut buffer = vec![0; 64 * 1024];
         while let Ok(read @ 1..) = from.read(&mut buffer).await {
             let bytes = &buffer[..read];
-            self.dawdle().await;
-            if self.accident(bytes) == Some(Fault::HoldRequest) {
-                self.go.notified().await;
+            self.apply_latency().await;
+            if self.fire_if_triggered(bytes) == Some(Fault::HoldRequest) {
+                self.release.notified().await;
                 let _ = to.write_all(bytes).await;
-                self.arrived.store(true, Ordering::SeqCst);
+                self.held_request_forwarded.store(true, Ordering::SeqCst);
                 // Keep the connection open, so that etcd does not see the client disconnect.
                 std::future::pending::<()>().await;
             }
@@ -175,19 +175,24 @@ impl Road {
         }
     }
 
-    async fn replies(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, this: u64) {
+    async fn forward_replies(
+        &self,
+        mut from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+        connection_id: u64,
+    ) {
         let mut buffer = vec![0; 64 * 1024];
         while let Ok(read @ 1..) = from.read(&mut buffer).await {
-            self.dawdle().await;
-            let lost = this < self.lost_before.load(Ordering::SeqCst);
+            self.apply_latency().await;
+            let lost = connection_id < self.lost_before.load(Ordering::SeqCst);
             if !lost && to.write_all(&buffer[..read]).await.is_err() {
                 return;
             }
         }
     }
 
-    async fn dawdle(&self) {
-        let delay = self.delay.load(Ordering::SeqCst);
+    async fn apply_latency(&self) {
+        let delay = self.delay_ms.load(Ordering::SeqCst);
         if delay > 0 {
             tokio::time::sleep(Duration::from_millis(delay)).await;
         }

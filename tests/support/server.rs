@@ -17,7 +17,7 @@ use url::Url;
 
 /// A way in which the test server misbehaves instead of sending a file correctly.
 #[derive(Clone, Debug)]
-pub enum Vice {
+pub enum HttpFault {
     /// Sends this body instead of the file.
     Text(Vec<u8>),
     /// Sends a body that never ends.
@@ -29,62 +29,62 @@ pub enum Vice {
     /// Closes the connection after this many bytes of the body, for one request only.
     CutOnce(usize),
     /// Truncates the file to this many bytes, with a matching `Content-Length`.
-    Short(usize),
+    Truncated(usize),
     /// Appends this many bytes to the file.
-    Long(usize),
+    Padded(usize),
     /// Redirects to this location.
-    Elsewhere(String),
+    Redirect(String),
     /// Claims `Content-Encoding: gzip` for an uncompressed body.
     Compressed,
     /// Responds to a range request with the wrong range.
-    WrongPart,
+    WrongRange,
     /// Ignores range requests and sends the whole file.
-    NoParts,
+    IgnoreRange,
     /// Responds with this HTTP status and an empty body.
     Status(u16),
 }
 
-type Vices = Arc<Mutex<BTreeMap<String, Vice>>>;
+type FaultsBySuffix = Arc<Mutex<BTreeMap<String, HttpFault>>>;
 
 /// A test HTTP server, which stops on drop.
-pub struct Server {
+pub struct FileServer {
     pub url: Url,
-    vices: Vices,
-    asked: Arc<Mutex<Vec<String>>>,
+    faults: FaultsBySuffix,
+    requests: Arc<Mutex<Vec<String>>>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Server {
+impl Drop for FileServer {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Server {
-    pub async fn of(folder: &Path) -> Self {
-        Self::start(folder, None).await
+impl FileServer {
+    pub async fn serve(dir: &Path) -> Self {
+        Self::start(dir, None).await
     }
 
-    pub async fn with_tls(folder: &Path, acceptor: TlsAcceptor) -> Self {
-        Self::start(folder, Some(acceptor)).await
+    pub async fn with_tls(dir: &Path, acceptor: TlsAcceptor) -> Self {
+        Self::start(dir, Some(acceptor)).await
     }
 
-    async fn start(folder: &Path, tls: Option<TlsAcceptor>) -> Self {
+    async fn start(dir: &Path, tls: Option<TlsAcceptor>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let (vices, asked) = (Vices::default(), Arc::new(Mutex::new(vec![])));
-        let served =
-            Served { folder: folder.to_owned(), vices: vices.clone(), asked: asked.clone() };
+        let (faults, requests) = (FaultsBySuffix::default(), Arc::new(Mutex::new(vec![])));
+        let handler =
+            FileHandler { dir: dir.to_owned(), faults: faults.clone(), requests: requests.clone() };
         let task = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (served, tls) = (served.clone(), tls.clone());
+                let (handler, tls) = (handler.clone(), tls.clone());
                 tokio::spawn(async move {
                     match tls {
-                        None => served.answer(stream).await,
+                        None => handler.handle_request(stream).await,
                         Some(tls) => match tls.accept(stream).await {
-                            Ok(stream) => served.answer(stream).await,
+                            Ok(stream) => handler.handle_request(stream).await,
                             Err(_) => None,
                         },
                     }
@@ -92,34 +92,34 @@ impl Server {
             }
         });
         let url = Url::parse(&format!("{scheme}://localhost:{port}/")).unwrap();
-        Self { url, vices, asked, task }
+        Self { url, faults, requests, task }
     }
 
     /// Applies `fault` from now on to every request whose path ends with `suffix`.
-    pub fn vice(&self, ending: &str, vice: Vice) {
-        self.vices.lock().unwrap().insert(ending.to_owned(), vice);
+    pub fn inject_fault(&self, suffix: &str, fault: HttpFault) {
+        self.faults.lock().unwrap().insert(suffix.to_owned(), fault);
     }
 
-    pub fn repent(&self) {
-        self.vices.lock().unwrap().clear();
+    pub fn clear_faults(&self) {
+        self.faults.lock().unwrap().clear();
     }
 
     /// Returns the paths requested so far, each with its byte range if it had one.
-    pub fn asked(&self) -> Vec<String> {
-        self.asked.lock().unwrap().clone()
+    pub fn requests(&self) -> Vec<String> {
+        self.requests.lock().unwrap().clone()
     }
 }
 
 #[derive(Clone)]
-struct Served {
-    folder: PathBuf,
-    vices: Vices,
-    asked: Arc<Mutex<Vec<String>>>,
+struct FileHandler {
+    dir: PathBuf,
+    faults: FaultsBySuffix,
+    requests: Arc<Mutex<Vec<String>>>,
 }
 
-impl Served {
+impl FileHandler {
     /// Handles one request; returns `None` if the client has disconnected.
-    async fn answer<S: AsyncRead + AsyncWrite + Unpin>(&self, mut stream: S) -> Option<()> {
+    async fn handle_request<S: AsyncRead + AsyncWrite + Unpin>(&self, mut stream: S) -> Option<()> {
         let mut request = Vec::new();
         while !request.ends_with(b"\r\n\r\n") {
             request.push(stream.read_u8().await.ok()?);
@@ -133,42 +133,45 @@ impl Served {
             name.eq_ignore_ascii_case("range").then_some(range)
         });
         let from = range.map_or(0, |(from, _)| from);
-        self.asked.lock().unwrap().push(match range {
+        self.requests.lock().unwrap().push(match range {
             Some((from, None)) => format!("{path} from {from}"),
             Some((from, Some(last))) => format!("{path} from {from} to {last}"),
             None => path.clone(),
         });
-        let vice = {
-            let mut vices = self.vices.lock().unwrap();
-            let found = vices.iter().find(|(ending, _)| path.ends_with(ending.as_str()));
-            let found = found.map(|(ending, vice)| (ending.clone(), vice.clone()));
-            if let Some((ending, Vice::CutOnce(_))) = &found {
-                vices.remove(ending);
+        let fault = {
+            let mut faults = self.faults.lock().unwrap();
+            let found = faults.iter().find(|(suffix, _)| path.ends_with(suffix.as_str()));
+            let found = found.map(|(suffix, fault)| (suffix.clone(), fault.clone()));
+            if let Some((suffix, HttpFault::CutOnce(_))) = &found {
+                faults.remove(suffix);
             }
-            found.map(|(_, vice)| vice)
+            found.map(|(_, fault)| fault)
         };
         let file = path.split('?').next().unwrap_or_default();
-        let text = std::fs::read(self.folder.join(file)).ok();
-        let Some(text) = text.or_else(|| vice.is_some().then(Vec::new)) else {
-            return head(&mut stream, 404, "Content-Length: 0").await;
+        let text = std::fs::read(self.dir.join(file)).ok();
+        let Some(text) = text.or_else(|| fault.is_some().then(Vec::new)) else {
+            return send_head(&mut stream, 404, "Content-Length: 0").await;
         };
         let end = range.and_then(|(_, last)| last).map_or(text.len(), |last| last + 1);
         let end = end.min(text.len());
-        let part = |from: usize| format!("Content-Range: bytes {from}-{}/{}", end - 1, text.len());
-        let size = |bytes: usize| format!("Content-Length: {bytes}");
-        match vice {
-            Some(Vice::Status(status)) => head(&mut stream, status, "Content-Length: 0").await,
-            Some(Vice::Elsewhere(to)) => {
-                head(&mut stream, 302, &format!("Location: {to}\r\nContent-Length: 0")).await
+        let content_range =
+            |from: usize| format!("Content-Range: bytes {from}-{}/{}", end - 1, text.len());
+        let content_length = |bytes: usize| format!("Content-Length: {bytes}");
+        match fault {
+            Some(HttpFault::Status(status)) => {
+                send_head(&mut stream, status, "Content-Length: 0").await
             }
-            Some(Vice::Endless) => {
-                head(&mut stream, 200, "X: y").await?;
+            Some(HttpFault::Redirect(to)) => {
+                send_head(&mut stream, 302, &format!("Location: {to}\r\nContent-Length: 0")).await
+            }
+            Some(HttpFault::Endless) => {
+                send_head(&mut stream, 200, "X: y").await?;
                 loop {
                     stream.write_all(&vec![b' '; 65536]).await.ok()?;
                 }
             }
-            Some(Vice::Drip) => {
-                head(&mut stream, 200, &size(text.len())).await?;
+            Some(HttpFault::Drip) => {
+                send_head(&mut stream, 200, &content_length(text.len())).await?;
                 for byte in text {
                     stream.write_all(&[byte]).await.ok()?;
                     stream.flush().await.ok()?;
@@ -176,56 +179,61 @@ impl Served {
                 }
                 Some(())
             }
-            Some(Vice::Silent) => {
+            Some(HttpFault::Silent) => {
                 tokio::time::sleep(Duration::from_secs(600)).await;
                 None
             }
-            Some(Vice::Compressed) => {
-                let how = format!("Content-Encoding: gzip\r\n{}", size(text.len()));
-                head(&mut stream, 200, &how).await?;
-                body(&mut stream, &text).await
+            Some(HttpFault::Compressed) => {
+                let headers = format!("Content-Encoding: gzip\r\n{}", content_length(text.len()));
+                send_head(&mut stream, 200, &headers).await?;
+                send_body(&mut stream, &text).await
             }
-            Some(Vice::Text(text)) => {
-                head(&mut stream, 200, &size(text.len())).await?;
-                body(&mut stream, &text).await
+            Some(HttpFault::Text(text)) => {
+                send_head(&mut stream, 200, &content_length(text.len())).await?;
+                send_body(&mut stream, &text).await
             }
-            Some(Vice::CutOnce(count)) if range.is_some() => {
+            Some(HttpFault::CutOnce(count)) if range.is_some() => {
                 let sent = text.get(from..end).unwrap_or_default();
-                let how = format!("{}\r\n{}", part(from), size(sent.len()));
-                head(&mut stream, 206, &how).await?;
-                body(&mut stream, &sent[..count.min(sent.len())]).await
+                let headers = format!("{}\r\n{}", content_range(from), content_length(sent.len()));
+                send_head(&mut stream, 206, &headers).await?;
+                send_body(&mut stream, &sent[..count.min(sent.len())]).await
             }
-            Some(Vice::CutOnce(count)) => {
-                head(&mut stream, 200, &size(text.len())).await?;
-                body(&mut stream, &text[..count]).await
+            Some(HttpFault::CutOnce(count)) => {
+                send_head(&mut stream, 200, &content_length(text.len())).await?;
+                send_body(&mut stream, &text[..count]).await
             }
-            Some(Vice::Short(count)) => {
-                head(&mut stream, 200, &size(count)).await?;
-                body(&mut stream, &text[..count]).await
+            Some(HttpFault::Truncated(count)) => {
+                send_head(&mut stream, 200, &content_length(count)).await?;
+                send_body(&mut stream, &text[..count]).await
             }
-            Some(Vice::Long(count)) => {
-                head(&mut stream, 200, &size(text.len() + count)).await?;
-                body(&mut stream, &[text, vec![b' '; count]].concat()).await
+            Some(HttpFault::Padded(count)) => {
+                send_head(&mut stream, 200, &content_length(text.len() + count)).await?;
+                send_body(&mut stream, &[text, vec![b' '; count]].concat()).await
             }
-            Some(Vice::WrongPart) if range.is_some() => {
-                head(&mut stream, 206, &format!("{}\r\n{}", part(0), size(text.len()))).await?;
-                body(&mut stream, &text).await
+            Some(HttpFault::WrongRange) if range.is_some() => {
+                send_head(
+                    &mut stream,
+                    206,
+                    &format!("{}\r\n{}", content_range(0), content_length(text.len())),
+                )
+                .await?;
+                send_body(&mut stream, &text).await
             }
-            None | Some(Vice::WrongPart) if range.is_some() => {
+            None | Some(HttpFault::WrongRange) if range.is_some() => {
                 let sent = text.get(from..end).unwrap_or_default();
-                let how = format!("{}\r\n{}", part(from), size(sent.len()));
-                head(&mut stream, 206, &how).await?;
-                body(&mut stream, sent).await
+                let headers = format!("{}\r\n{}", content_range(from), content_length(sent.len()));
+                send_head(&mut stream, 206, &headers).await?;
+                send_body(&mut stream, sent).await
             }
-            None | Some(Vice::NoParts | Vice::WrongPart) => {
-                head(&mut stream, 200, &size(text.len())).await?;
-                body(&mut stream, &text).await
+            None | Some(HttpFault::IgnoreRange | HttpFault::WrongRange) => {
+                send_head(&mut stream, 200, &content_length(text.len())).await?;
+                send_body(&mut stream, &text).await
             }
         }
     }
 }
 
-async fn head<S: AsyncWrite + Unpin>(stream: &mut S, status: u16, fields: &str) -> Option<()> {
+async fn send_head<S: AsyncWrite + Unpin>(stream: &mut S, status: u16, fields: &str) -> Option<()> {
     let text = match status {
         404 => "404 Not Found".to_owned(),
         status => format!("{status} So"),
@@ -234,7 +242,7 @@ async fn head<S: AsyncWrite + Unpin>(stream: &mut S, status: u16, fields: &str) 
     stream.write_all(text.as_bytes()).await.ok()
 }
 
-async fn body<S: AsyncWrite + Unpin>(stream: &mut S, text: &[u8]) -> Option<()> {
+async fn send_body<S: AsyncWrite + Unpin>(stream: &mut S, text: &[u8]) -> Option<()> {
     stream.write_all(text).await.ok()?;
     stream.shutdown().await.ok()
 }

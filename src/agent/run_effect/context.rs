@@ -2,14 +2,16 @@
 
 use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
 
-use lockkeeper_api::executor::{Cycle, ExecutorProxy};
-use lockkeeper_config::settings::{Canary, Channel, Download, Metered};
+use lockkeeper_api::executor::{ExecutorProxy, HookCycleInfo};
+use lockkeeper_config::settings::{
+    CanarySettings, ChannelSettings, DownloadSettings, MeteredPolicy,
+};
 use lockkeeper_core::{
-    cycle::{event::Outcome, hook::Point},
+    cycle::{event::EffectOutcome, hook::HookPoint},
     error::chain,
-    lock::semaphore::Views,
+    lock::semaphore::GroupViews,
     packages::{plan::PlanId, stalled::ScriptWatch},
-    reboot::stale::Report,
+    reboot::stale::StaleReport,
 };
 use lockkeeper_host::node;
 use lockkeeper_lock::{SlotStore, StoreError};
@@ -19,48 +21,48 @@ use tracing::warn;
 
 use super::error::EffectError;
 use crate::{
-    calls::CallError,
-    canary::{self, CanaryError, Health, Told},
+    canary::{self, CanaryError, CanaryHealth, CanaryPublisher},
+    executor_calls::CallError,
     hooks,
-    input::{Input, now},
+    input::{DriverInput, now},
     network,
-    omaha::Omaha,
-    publisher::Publisher,
+    omaha::OmahaHandle,
+    publisher::RecordPublisher,
 };
 
 /// Timeout for verifying the staged packages and requesting a reboot, long enough for a whole point
 /// release on a slow disk.
-pub(super) const READY: Duration = Duration::from_secs(600);
+pub(super) const APPLY_AT_BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 
-const LOOK: Duration = Duration::from_secs(1);
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest interval between checks on whether a maintainer script hangs.
-const SCRIPT_POLL: Duration = Duration::from_secs(15);
+const MAX_SCRIPT_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Delay between attempts to find out whether an etcd member runs on this node.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const MEMBER_QUERY_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The settings and handles that an effect uses, captured when it starts.
-pub(super) struct Context {
+pub(super) struct EffectContext {
     pub(super) bus: zbus::Connection,
-    pub(super) inputs: UnboundedSender<Input>,
-    pub(super) publisher: Publisher,
+    pub(super) inputs: UnboundedSender<DriverInput>,
+    pub(super) publisher: RecordPublisher,
     pub(super) store: Arc<SlotStore>,
     pub(super) node: String,
     pub(super) name: String,
     pub(super) nonce: String,
-    pub(super) canary: Canary,
-    pub(super) channel: Option<Channel>,
-    pub(super) download: Download,
+    pub(super) canary: CanarySettings,
+    pub(super) channel: Option<ChannelSettings>,
+    pub(super) download: DownloadSettings,
     pub(super) state_dir: PathBuf,
-    pub(super) told: Told,
-    pub(super) omaha: Omaha,
+    pub(super) canary_publisher: CanaryPublisher,
+    pub(super) omaha: OmahaHandle,
     /// Whether any container images are configured to be pulled.
-    pub(super) pull: bool,
+    pub(super) should_pull: bool,
     /// Held while container images are being pulled.
-    pub(super) pulling: Arc<Mutex<()>>,
+    pub(super) pull_lock: Arc<Mutex<()>>,
     /// The description of the current cycle that is passed to hooks.
-    pub(super) cycle: Cycle,
+    pub(super) cycle: HookCycleInfo,
     /// How long a maintainer script may be idle before it is reported (`packages.stalled_after`).
     pub(super) stalled_after: Duration,
     /// The groups this node is in.
@@ -69,7 +71,7 @@ pub(super) struct Context {
     pub(super) lock_groups: Vec<String>,
 }
 
-pub(super) type Answer = Result<Outcome, EffectError>;
+pub(super) type EffectResult = Result<EffectOutcome, EffectError>;
 
 /// The result of this node's last update.
 #[derive(Clone, Copy, PartialEq)]
@@ -80,63 +82,68 @@ pub(super) enum LastUpdate {
     Failed,
 }
 
-impl Context {
+impl EffectContext {
     /// Returns the groups in which this node must queue: its own, plus the group for etcd members
     /// if it hosts one. Retries until that is known, and passes each error to `report_view`.
-    pub(super) async fn turn_groups(
+    pub(super) async fn groups_to_queue_in(
         &self,
-        seen: &impl Fn(Result<Views, StoreError>),
+        report_view: &impl Fn(Result<GroupViews, StoreError>),
     ) -> Vec<String> {
         loop {
-            let here = match node::addresses() {
+            let hosts_member = match node::addresses() {
                 Ok(addresses) => {
-                    self.store.member_here(&addresses).await.map_err(|why| why.to_string())
+                    self.store.has_local_member(&addresses).await.map_err(|why| why.to_string())
                 }
                 Err(error) => Err(chain(&error)),
             };
-            match here {
+            match hosts_member {
                 Ok(true) => return self.lock_groups.clone(),
                 Ok(false) => return self.groups.clone(),
-                Err(what) => seen(Err(StoreError::Unreachable { what })),
+                Err(what) => report_view(Err(StoreError::Unreachable { message: what })),
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(MEMBER_QUERY_RETRY_DELAY).await;
         }
     }
 
     /// Publishes the verified package versions, if this node is a canary. Errors are only logged,
     /// because the next check tries again.
-    pub(super) async fn tell_followers(&self, last: LastUpdate) {
+    pub(super) async fn publish_to_followers(&self, last: LastUpdate) {
         if self.canary.publish
             && let Err(why) = self.publish_verified(last).await
         {
-            warn!("cannot publish this canary's verified versions to its followers: {}", chain(&why));
+            warn!(
+                "cannot publish this canary's verified versions to its followers: {}",
+                chain(&why)
+            );
         }
     }
 
     async fn publish_verified(&self, last: LastUpdate) -> Result<(), CanaryError> {
-        let state = Systemd::new(self.bus.clone()).state().await?;
+        let state = Systemd::new(self.bus.clone()).system_state().await?;
         let running = state == "running";
         if !running {
             warn!("not publishing new versions to followers: systemd is {state}");
         }
         let healthy = running && last == LastUpdate::Good;
-        let health = if healthy { Health::Healthy } else { Health::Unhealthy };
+        let health = if healthy { CanaryHealth::Healthy } else { CanaryHealth::Unhealthy };
         let verified = canary::update_verified(&self.state_dir, &self.name, health);
         let Some(verified) = verified.await? else { return Ok(()) };
-        let losses = self.publisher.losses();
-        self.told.tell(&self.store, &self.groups, &self.node, verified, losses).await
+        let losses = self.publisher.loss_count();
+        self.canary_publisher
+            .publish_if_changed(&self.store, &self.groups, &self.node, verified, losses)
+            .await
     }
 
     /// Sends the report on processes that use replaced files to the driver, for display only.
-    pub(super) fn show(&self, stale: Option<Report>) {
+    pub(super) fn publish_stale_report(&self, stale: Option<StaleReport>) {
         if let Some(report) = stale {
-            let _ = self.inputs.send(Input::Stale(report));
+            let _ = self.inputs.send(DriverInput::StaleProcesses(report));
         }
     }
 
     /// Awaits `work`, and meanwhile polls the executor for the plan's progress and forwards it to
     /// the driver. Failed polls are ignored.
-    pub(super) async fn watched<T>(
+    pub(super) async fn run_with_progress<T>(
         &self,
         executor: &ExecutorProxy<'_>,
         plan: &PlanId,
@@ -144,23 +151,23 @@ impl Context {
     ) -> T {
         let watch = async {
             loop {
-                tokio::time::sleep(LOOK).await;
-                let said = executor.progress(plan.as_str()).await;
-                if let Ok(Ok(progress)) = said.map(|said| said.parse()) {
-                    let _ = self.inputs.send(Input::Progress(progress));
+                tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
+                let response = executor.progress(plan.as_str()).await;
+                if let Ok(Ok(progress)) = response.map(|response| response.parse()) {
+                    let _ = self.inputs.send(DriverInput::Progress(progress));
                 }
             }
         };
         let done = tokio::select! {
-            done = Box::pin(self.watching_scripts(executor, work)) => done,
+            done = Box::pin(self.run_with_script_watch(executor, work)) => done,
             never = watch => never,
         };
-        let _ = self.inputs.send(Input::Progress(None));
+        let _ = self.inputs.send(DriverInput::Progress(None));
         done
     }
 
     /// Awaits `work`, and meanwhile reports any maintainer script that seems to hang.
-    pub(super) async fn watching_scripts<T>(
+    pub(super) async fn run_with_script_watch<T>(
         &self,
         executor: &ExecutorProxy<'_>,
         work: impl Future<Output = T>,
@@ -168,16 +175,16 @@ impl Context {
         let poll = async {
             let (mut watch, mut reported) = (None, None);
             loop {
-                tokio::time::sleep((self.stalled_after / 4).min(SCRIPT_POLL)).await;
+                tokio::time::sleep((self.stalled_after / 4).min(MAX_SCRIPT_POLL_INTERVAL)).await;
                 // An executor from before an upgrade lacks the method.
-                let Ok(answer) = executor.running_script().await else { continue };
-                let (script, now) = (answer.parse().unwrap_or(None), now());
-                watch = script.map(|script| ScriptWatch::after(watch.take(), script, now));
+                let Ok(response) = executor.running_script().await else { continue };
+                let (script, now) = (response.parse().unwrap_or(None), now());
+                watch = script.map(|script| ScriptWatch::with_sample(watch.take(), script, now));
                 let verdict =
                     watch.as_ref().and_then(|watch| watch.verdict(self.stalled_after, now));
                 if verdict != reported {
                     reported.clone_from(&verdict);
-                    let _ = self.inputs.send(Input::StalledScript(verdict));
+                    let _ = self.inputs.send(DriverInput::StalledScript(verdict));
                 }
             }
         };
@@ -185,37 +192,37 @@ impl Context {
             done = work => done,
             never = poll => never,
         };
-        let _ = self.inputs.send(Input::StalledScript(None));
+        let _ = self.inputs.send(DriverInput::StalledScript(None));
         done
     }
 
     /// Runs the hooks for `point`. If a hook refuses, returns its reason.
-    pub(super) async fn hooks(&self, point: Point) -> Result<Option<String>, CallError> {
+    pub(super) async fn run_hooks(&self, point: HookPoint) -> Result<Option<String>, CallError> {
         hooks::run(&self.executor().await?, point, &self.cycle).await
     }
 
     /// Runs the on-failure hooks, which may alert people or collect diagnostics. Their result does
     /// not affect the cycle.
-    pub(super) async fn tell_of_failure(&self) {
-        if let Err(why) = self.hooks(Point::OnFailure).await {
+    pub(super) async fn run_failure_hooks(&self) {
+        if let Err(why) = self.run_hooks(HookPoint::OnFailure).await {
             warn!("cannot run the on-failure hooks: {}", chain(&why));
         }
     }
 
     /// Returns the `Metered` outcome if downloads must wait because the connection is, or may be,
     /// metered.
-    pub(super) async fn metered(&self) -> Option<Outcome> {
-        if self.download.on_metered == Metered::Go {
+    pub(super) async fn check_metered(&self) -> Option<EffectOutcome> {
+        if self.download.on_metered == MeteredPolicy::Go {
             return None;
         }
-        let said = match network::is_metered(&self.bus).await {
+        let reason = match network::is_metered(&self.bus).await {
             Ok(false) => return None,
             Ok(true) => "the connection is metered".to_owned(),
             Err(why) => {
                 format!("whether the connection is metered cannot be determined: {}", chain(&why))
             }
         };
-        Some(Outcome::Metered(format!("{said} (download.on_metered is \"wait\")")))
+        Some(EffectOutcome::Metered(format!("{reason} (download.on_metered is \"wait\")")))
     }
 
     pub(super) async fn executor(&self) -> Result<ExecutorProxy<'static>, CallError> {
@@ -226,19 +233,21 @@ impl Context {
 /// Checks that this node still holds its slot, which an admin may have taken away. An unreachable
 /// store passes the check, because a granted slot stays valid during an outage. So does FleetLock,
 /// which has no such query.
-pub(super) async fn still_held(context: &Context) -> Result<(), EffectError> {
+pub(super) async fn ensure_slot_held(context: &EffectContext) -> Result<(), EffectError> {
     if matches!(*context.store, SlotStore::FleetLock(_)) {
         return Ok(());
     }
-    match context.store.held(&context.groups, &context.node, &context.nonce).await {
+    match context.store.held_token(&context.groups, &context.node, &context.nonce).await {
         Ok(Some(_)) | Err(StoreError::Unreachable { .. }) => Ok(()),
         Ok(None) => Err(EffectError::SlotTaken),
         Err(error) => Err(error.into()),
     }
 }
 
-pub(super) async fn flushed(publisher: &Publisher) -> Result<(), EffectError> {
-    tokio::time::timeout(Duration::from_secs(15), publisher.flushed())
+pub(super) async fn ensure_record_published(
+    publisher: &RecordPublisher,
+) -> Result<(), EffectError> {
+    tokio::time::timeout(Duration::from_secs(15), publisher.wait_until_published())
         .await
-        .map_err(|_| EffectError::NotPublished(publisher.failure()))
+        .map_err(|_| EffectError::NotPublished(publisher.last_error()))
 }

@@ -3,11 +3,11 @@
 use std::io;
 
 use lockkeeper_core::error::chain;
-use lockkeeper_download::{DownloadError, PacerError, pieces::PiecesError};
-use lockkeeper_host::{layout::StateIsLink, node::NodeError};
+use lockkeeper_download::{DownloadError, PacerError, chunks::ChunkDownloadError};
+use lockkeeper_host::{layout::StateDirIsSymlink, node::NodeError};
 use lockkeeper_lock::{StoreError, etcd::QuorumError};
 
-use crate::{calls::CallError, canary::CanaryError};
+use crate::{canary::CanaryError, executor_calls::CallError};
 
 /// Why an effect failed. Print it with [`chain`].
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ pub(super) enum EffectError {
     #[error(transparent)]
     Pacer(#[from] PacerError),
     #[error(transparent)]
-    Pieces(#[from] PiecesError),
+    Chunks(#[from] ChunkDownloadError),
     #[error(transparent)]
     Version(#[from] semver::Error),
     #[error(transparent)]
@@ -35,7 +35,7 @@ pub(super) enum EffectError {
     #[error("{0}")]
     Quorum(QuorumError),
     #[error("{0}")]
-    StateIsLink(StateIsLink),
+    StateIsLink(StateDirIsSymlink),
     #[error("the channel could not be fetched: {} (then: {})", chain(&**.cause), chain(&**.then))]
     ChannelNotFetched { cause: Box<Self>, then: Box<Self> },
     #[error("downloads cannot be cancelled: {0}")]
@@ -53,7 +53,7 @@ pub(super) enum EffectError {
     #[error("{0}")]
     HookRefused(String),
     #[error("cannot determine which workloads are still starting: the executor did not respond")]
-    AwaitedUnknown,
+    StartingWorkloadsUnknown,
     #[error("the reboot was requested for a boot that has already ended")]
-    OtherBoot,
+    BootIdMismatch,
 }

@@ -6,25 +6,24 @@ use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc, time:
 use lockkeeper_api::{
     Json, JsonOrEmpty,
     error::is_unknown_method,
-    executor::{ApplyReport, CheckReport, ExecutorProxy, UndoAnswer, UndoReport},
+    executor::{ApplyReport, CheckReport, ExecutorProxy, RollbackReply, RollbackReport},
 };
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
-        event::{Event, Outcome},
-        gate,
-        hook::Point,
-        reason,
-        state::{Ended, Phase, State},
+        event::{EffectOutcome, Event},
+        failure_reason, gate,
+        hook::HookPoint,
+        state::{CycleOutcome, Phase, State},
     },
     error::chain,
     lock::{
-        change::{AdminOp, Change},
+        change::{AdminOp, SemaphoreChange},
         semaphore::{Halt, Holder},
     },
     packages::{plan::PlanId, unfinished::BrokenPackages},
-    reboot::stale::Report,
+    reboot::stale::StaleReport,
     workloads::health::HealthReport,
 };
 use lockkeeper_host::{clock, layout, node};
@@ -36,93 +35,93 @@ use tokio::{
 use tracing::warn;
 
 use self::{
-    context::{Answer, Context, LastUpdate, flushed},
+    context::{EffectContext, EffectResult, LastUpdate, ensure_record_published},
+    disruption::{CycleTiming, RebootCause},
     error::EffectError,
-    leaving::{RebootCause, Timing},
-    packages::evidence,
+    packages::read_reboot_evidence,
 };
 use super::{
-    calls::{CallError, QUICK, parse, within},
-    canary::{self, Told},
+    canary::{self, CanaryPublisher},
+    executor_calls::{CallError, QUICK_CALL_TIMEOUT, call_with_timeout, parse_response},
     hooks,
-    input::Input,
-    omaha::Omaha,
-    publisher::Publisher,
+    input::DriverInput,
+    omaha::OmahaHandle,
+    publisher::RecordPublisher,
 };
 
 mod channel;
+mod container_images;
 mod context;
+mod disruption;
 mod error;
-mod images;
-mod leaving;
 mod packages;
 mod staging;
 
 /// Timeout for inspecting the node's health. The administrator's health checks take five minutes at
 /// most.
-const HEALTH: Duration = Duration::from_secs(600);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for an update check, long enough to download all package lists from a slow mirror.
-const CHECK: Duration = Duration::from_secs(1800);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Timeout for restarting the services that use replaced files.
-const RESTART: Duration = Duration::from_secs(900);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(900);
 /// The most bytes of a rollback's notes that `rebootctl explain` shows.
-const NOTES_BYTES: usize = 380;
+const MAX_NOTES_BYTES: usize = 380;
 
 /// Starts a task for each effect, and tracks the tasks so that they can be aborted.
 #[derive(Debug)]
-pub(crate) struct Runner {
+pub(crate) struct EffectRunner {
     bus: zbus::Connection,
-    inputs: UnboundedSender<Input>,
-    publisher: Publisher,
+    inputs: UnboundedSender<DriverInput>,
+    publisher: RecordPublisher,
     node: String,
     name: String,
     state_dir: PathBuf,
-    told: Told,
-    omaha: Omaha,
+    canary_publisher: CanaryPublisher,
+    omaha: OmahaHandle,
     /// Held while container images are being pulled.
-    pulling: Arc<Mutex<()>>,
-    acquire: Option<JoinHandle<()>>,
+    pull_lock: Arc<Mutex<()>>,
+    acquire_task: Option<JoinHandle<()>>,
     running: BTreeMap<&'static str, AbortHandle>,
 }
 
-impl Runner {
+impl EffectRunner {
     /// Creates a runner that sends the outcomes of effects to `inputs`.
     pub fn new(
         bus: zbus::Connection,
-        inputs: UnboundedSender<Input>,
-        publisher: Publisher,
+        inputs: UnboundedSender<DriverInput>,
+        publisher: RecordPublisher,
         node: String,
         name: String,
         state_dir: PathBuf,
     ) -> Self {
         Self {
-            omaha: Omaha::start(bus.clone(), node.clone(), name.clone(), &state_dir),
+            omaha: OmahaHandle::start(bus.clone(), node.clone(), name.clone(), &state_dir),
             bus,
             inputs,
             publisher,
             node,
             name,
             state_dir,
-            told: Told::default(),
-            pulling: Arc::default(),
-            acquire: None,
+            canary_publisher: CanaryPublisher::default(),
+            pull_lock: Arc::default(),
+            acquire_task: None,
             running: BTreeMap::new(),
         }
     }
 
     /// Sets the host name that later effects use.
-    pub fn rename(&mut self, name: String) {
+    pub fn set_host_name(&mut self, name: String) {
         self.name = name;
     }
 
     /// Reports the update progress between the states `old` and `new` to the Omaha server, if the
     /// channel has one.
-    pub fn tell(&self, old: &State, new: &State, settings: &Settings) {
-        self.omaha.tell(settings.channel.as_ref(), old, new);
+    pub fn report_progress(&self, old: &State, new: &State, settings: &Settings) {
+        self.omaha.report_progress(settings.channel.as_ref(), old, new);
     }
 
     /// Starts one effect in the background.
-    pub fn run(
+    pub fn start_effect(
         &mut self,
         id: EffectId,
         effect: Effect,
@@ -130,7 +129,7 @@ impl Runner {
         store: &Arc<SlotStore>,
         state: &State,
     ) {
-        let context = Context {
+        let context = EffectContext {
             bus: self.bus.clone(),
             inputs: self.inputs.clone(),
             publisher: self.publisher.clone(),
@@ -142,103 +141,130 @@ impl Runner {
             channel: settings.channel.clone(),
             download: settings.download.clone(),
             state_dir: self.state_dir.clone(),
-            told: self.told.clone(),
-            omaha: self.omaha.under(settings),
-            pull: !settings.containers.pulled().is_empty(),
-            pulling: Arc::clone(&self.pulling),
-            cycle: hooks::cycle(state),
+            canary_publisher: self.canary_publisher.clone(),
+            omaha: self.omaha.with_settings(settings),
+            should_pull: !settings.containers.pull_patterns().is_empty(),
+            pull_lock: Arc::clone(&self.pull_lock),
+            cycle: hooks::cycle_info(state),
             stalled_after: settings.packages.stalled_after,
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),
         };
         if !state.may_check() {
-            self.abort_supply();
+            self.abort_preparation();
         }
-        let word = effect.word();
+        let effect_name = effect.name();
         match effect {
             Effect::AcquireSlot { reason, release } => {
-                let claim = self.claim(state, settings, reason, release);
+                let claim = self.build_claim(state, settings, reason, release);
                 self.start_acquire(id, context, claim);
             }
             Effect::LeaveQueue => {
-                let waiting = self.acquire.take();
-                self.spawn(word, id, leave(context, waiting));
+                let acquire_task = self.acquire_task.take();
+                self.spawn(effect_name, id, leave_queue(context, acquire_task));
             }
             Effect::Check => {
                 // After a failed cycle, the node checks while it still holds the slot.
-                let last = state.phase.held().map_or(LastUpdate::Good, |_| LastUpdate::Failed);
-                self.spawn(word, id, check(context, last));
+                let last =
+                    state.phase.job_holding_slot().map_or(LastUpdate::Good, |_| LastUpdate::Failed);
+                self.spawn(effect_name, id, check_for_updates(context, last));
             }
             Effect::Stage(plan) => {
-                let image = staging::image(state, &plan);
-                self.spawn(word, id, staging::stage(context, plan, image));
+                let image = staging::image_to_stage(state, &plan);
+                self.spawn(effect_name, id, staging::stage(context, plan, image));
             }
             Effect::Probe | Effect::Preflight => {
-                let (job, wish) = (state.phase.job().cloned(), settings.blockers.clone());
-                let repairs = job.as_ref().is_some_and(|job| gate::repairs(state, job));
+                let (job, config) = (state.phase.job().cloned(), settings.blockers.clone());
+                let repairs = job.as_ref().is_some_and(|job| gate::needs_repair_step(state, job));
                 let broken = if repairs { BrokenPackages::Repair } else { BrokenPackages::Block };
-                let timing = Timing::of(settings);
+                let timing = CycleTiming::from_settings(settings);
                 if effect == Effect::Probe {
-                    self.spawn(word, id, leaving::probe(context, wish, job, broken, timing));
+                    self.spawn(
+                        effect_name,
+                        id,
+                        disruption::probe(context, config, job, broken, timing),
+                    );
                 } else {
-                    self.spawn(word, id, leaving::preflight(context, wish, job, broken, timing));
+                    self.spawn(
+                        effect_name,
+                        id,
+                        disruption::preflight(context, config, job, broken, timing),
+                    );
                 }
             }
             Effect::Drain => {
-                let notice = settings.blockers.clone();
-                self.spawn(word, id, leaving::drain(context, notice, settings.drain.wait));
+                let config = settings.blockers.clone();
+                self.spawn(
+                    effect_name,
+                    id,
+                    disruption::drain(context, config, settings.drain.wait),
+                );
             }
-            Effect::Record => self.spawn(word, id, record(context)),
-            Effect::Apply(plan) => self.spawn(word, id, apply(context, plan)),
-            Effect::Undo(plan) => self.spawn(word, id, undo(context, plan)),
-            Effect::ReadEvidence => self.spawn(word, id, evidence(context)),
-            Effect::Repair => self.spawn(word, id, packages::repair(context)),
+            Effect::Record => self.spawn(effect_name, id, record_workloads(context)),
+            Effect::Apply(plan) => self.spawn(effect_name, id, apply_plan(context, plan)),
+            Effect::RollBack(plan) => self.spawn(effect_name, id, roll_back_plan(context, plan)),
+            Effect::ReadRebootEvidence => {
+                self.spawn(effect_name, id, read_reboot_evidence(context))
+            }
+            Effect::Repair => self.spawn(effect_name, id, packages::repair(context)),
             Effect::Reboot(boot) => {
-                let by_hand = state.phase.held().is_none_or(|job| job.always_reboot);
+                let by_hand = state.phase.job_holding_slot().is_none_or(|job| job.always_reboot);
                 let cause = if by_hand { RebootCause::Admin } else { RebootCause::Cycle };
-                self.spawn(word, id, leaving::reboot(context, boot.0, None, cause));
+                self.spawn(effect_name, id, disruption::reboot(context, boot.0, None, cause));
             }
             Effect::ApplyAtBoot { boot, plan } => {
                 self.spawn(
-                    word,
+                    effect_name,
                     id,
-                    leaving::reboot(context, boot.0, Some(plan), RebootCause::Admin),
+                    disruption::reboot(context, boot.0, Some(plan), RebootCause::Admin),
                 );
             }
-            Effect::Finish(plan) => self.spawn(word, id, finish(context, plan)),
+            Effect::FinishApplyAtBoot(plan) => {
+                self.spawn(effect_name, id, finish_apply_at_boot(context, plan))
+            }
             Effect::Restore => {
-                let plan = state.phase.held().and_then(|job| job.plan.clone());
-                self.spawn(word, id, restore(context, plan, settings.verify.grace));
+                let plan = state.phase.job_holding_slot().and_then(|job| job.plan.clone());
+                self.spawn(
+                    effect_name,
+                    id,
+                    restore_workloads(context, plan, settings.verify.grace),
+                );
             }
             Effect::Verify(plan) => {
-                let undone = state.phase.held().is_some_and(|job| job.undone.is_some());
-                let failed = undone || matches!(state.phase, Phase::Failed { .. });
-                let fails = matches!(state.phase, Phase::Failed { .. });
-                self.spawn(word, id, verify(context, plan, failed, fails));
+                let rolled_back =
+                    state.phase.job_holding_slot().is_some_and(|job| job.rollback_result.is_some());
+                let accept_rollback = rolled_back || matches!(state.phase, Phase::Failed { .. });
+                let in_failed_phase = matches!(state.phase, Phase::Failed { .. });
+                self.spawn(
+                    effect_name,
+                    id,
+                    verify_health(context, plan, accept_rollback, in_failed_phase),
+                );
             }
-            Effect::Confirm(plan) => self.spawn(word, id, confirm(context, plan)),
-            Effect::Undrain => self.spawn(word, id, leaving::undrain(context)),
+            Effect::Confirm(plan) => self.spawn(effect_name, id, confirm_update(context, plan)),
+            Effect::Undrain => self.spawn(effect_name, id, disruption::undrain(context)),
             Effect::Release => {
                 let was_down =
-                    !matches!(state.phase, Phase::Releasing { ended: Ended::GaveBack, .. });
-                self.spawn(word, id, release(context, settings.lock.settle, was_down));
+                    !matches!(state.phase, Phase::Releasing { ended: CycleOutcome::Aborted, .. });
+                self.spawn(effect_name, id, release_slot(context, settings.lock.settle, was_down));
             }
-            Effect::Halt(halt) => self.spawn(word, id, publish_halt(context, halt)),
+            Effect::Halt(halt) => self.spawn(effect_name, id, publish_halt(context, halt)),
         }
     }
 
     /// Aborts the check and stage tasks, so that they start no download during a cycle. This also
     /// closes the pipe through which the executor receives an image.
-    fn abort_supply(&mut self) {
-        for word in ["check", "stage"] {
-            if let Some(task) = self.running.remove(word).filter(|task| !task.is_finished()) {
+    fn abort_preparation(&mut self) {
+        for effect_name in ["check", "stage"] {
+            if let Some(task) = self.running.remove(effect_name).filter(|task| !task.is_finished())
+            {
                 task.abort();
-                let _ = self.inputs.send(Input::Progress(None));
+                let _ = self.inputs.send(DriverInput::Progress(None));
             }
         }
     }
 
-    fn claim(
+    fn build_claim(
         &self,
         state: &State,
         settings: &Settings,
@@ -258,22 +284,22 @@ impl Runner {
         }
     }
 
-    fn start_acquire(&mut self, id: EffectId, context: Context, claim: Holder) {
-        if let Some(old) = self.acquire.take() {
+    fn start_acquire(&mut self, id: EffectId, context: EffectContext, claim: Holder) {
+        if let Some(old) = self.acquire_task.take() {
             old.abort();
         }
         let inputs = self.inputs.clone();
-        self.acquire = Some(tokio::spawn(async move {
-            let seen = |view: Result<_, StoreError>| {
+        self.acquire_task = Some(tokio::spawn(async move {
+            let report_view = |view: Result<_, StoreError>| {
                 let view = view.map_err(|error| chain(&error));
-                let _ = inputs.send(Input::Event(Event::Store(view)));
+                let _ = inputs.send(DriverInput::Event(Event::Store(view)));
             };
-            let groups = context.turn_groups(&seen).await;
-            let outcome = match context.store.acquire(&groups, &claim, seen).await {
-                Ok(_token) => Outcome::SlotGranted,
-                Err(error) => Outcome::Failed(chain(&error)),
+            let groups = context.groups_to_queue_in(&report_view).await;
+            let outcome = match context.store.acquire(&groups, &claim, report_view).await {
+                Ok(_token) => EffectOutcome::SlotGranted,
+                Err(error) => EffectOutcome::Failed(chain(&error)),
             };
-            let _ = inputs.send(Input::Event(Event::Done { id, outcome }));
+            let _ = inputs.send(DriverInput::Event(Event::Done { id, outcome }));
         }));
     }
 
@@ -281,56 +307,62 @@ impl Runner {
     /// same kind of effect, whose outcome is no longer needed.
     fn spawn(
         &mut self,
-        word: &'static str,
+        effect_name: &'static str,
         id: EffectId,
-        effort: impl Future<Output = Answer> + Send + 'static,
+        work: impl Future<Output = EffectResult> + Send + 'static,
     ) {
         let sender = self.inputs.clone();
         let task = tokio::spawn(async move {
-            let outcome = effort.await.unwrap_or_else(|error| Outcome::Failed(chain(&error)));
-            let _ = sender.send(Input::Event(Event::Done { id, outcome }));
+            let outcome = work.await.unwrap_or_else(|error| EffectOutcome::Failed(chain(&error)));
+            let _ = sender.send(DriverInput::Event(Event::Done { id, outcome }));
         });
-        if let Some(old) = self.running.insert(word, task.abort_handle()) {
+        if let Some(old) = self.running.insert(effect_name, task.abort_handle()) {
             old.abort();
         }
     }
 }
 
-async fn check(context: Context, last: LastUpdate) -> Answer {
-    if let Err(why) = context.packages().await {
+async fn check_for_updates(context: EffectContext, last: LastUpdate) -> EffectResult {
+    if let Err(why) = context.scan_unfinished_packages().await {
         warn!("cannot check for half-installed packages: {}", chain(&why));
     }
-    if let Some(metered) = context.metered().await {
+    if let Some(metered) = context.check_metered().await {
         return Ok(metered);
     }
-    context.tell_followers(last).await;
-    let (ripe, silent) =
-        canary::ripe(&context.store, &context.canary, &context.state_dir).await?.unzip();
-    let verified = JsonOrEmpty::new(ripe.as_ref())?;
+    context.publish_to_followers(last).await;
+    let (soaked, no_canary_verdict) =
+        canary::load_soaked_versions(&context.store, &context.canary, &context.state_dir)
+            .await?
+            .unzip();
+    let verified = JsonOrEmpty::new(soaked.as_ref())?;
     let executor = context.executor().await?;
-    let (paced, unseen) = match channel::fetch(&context, &executor).await {
+    let (paced, fetch_error) = match channel::fetch_channel(&context, &executor).await {
         Ok(paced) => (paced, None),
         Err(why) => (None, Some(why)),
     };
     let paced = JsonOrEmpty::new(paced.as_ref())?;
-    let answer = match within(CHECK, executor.check(verified, paced)).await {
-        Ok(answer) => answer,
-        Err(error) => return Err(check_failure(error, unseen)),
+    let response = match call_with_timeout(CHECK_TIMEOUT, executor.check(verified, paced)).await {
+        Ok(response) => response,
+        Err(error) => return Err(check_failure(error, fetch_error)),
     };
-    let CheckReport { plan, kept_back, reboot, choice, stale, release, notes } = parse(&answer)?;
-    context.show(stale);
-    let _ = context.inputs.send(Input::Notes(notes.into_iter().chain(silent.flatten()).collect()));
-    context.omaha.looked(context.channel.as_ref(), release.as_ref());
-    let again = channel::show(&context, release, unseen.as_ref());
-    images::begin(&context, executor);
-    Ok(Outcome::Checked { plan, kept_back, reboot, choice, again })
+    let CheckReport { plan, kept_back, reboot, choice, stale, release, notes } =
+        parse_response(&response)?;
+    context.publish_stale_report(stale);
+    let _ = context.inputs.send(DriverInput::CheckNotes(
+        notes.into_iter().chain(no_canary_verdict.flatten()).collect(),
+    ));
+    context.omaha.report_channel_check(context.channel.as_ref(), release.as_ref());
+    let again = channel::publish_report(&context, release, fetch_error.as_ref());
+    container_images::start_pull(&context, executor);
+    Ok(EffectOutcome::Checked { plan, kept_back, reboot, choice, again })
 }
 
 /// Builds the error for a failed update check. `fetch_error` is set if fetching the release channel
 /// had already failed before the check.
-fn check_failure(error: CallError, unseen: Option<EffectError>) -> EffectError {
-    let error = layout::is_link().map_or(EffectError::Call(error), EffectError::StateIsLink);
-    match unseen {
+fn check_failure(error: CallError, fetch_error: Option<EffectError>) -> EffectError {
+    let error = layout::detect_state_dir_symlink()
+        .map_or(EffectError::Call(error), EffectError::StateIsLink);
+    match fetch_error {
         // Report the fetch error first: the executor only failed because the fetched files are
         // missing.
         Some(cause) if !chain(&error).contains(&chain(&cause)) => {
@@ -340,89 +372,107 @@ fn check_failure(error: CallError, unseen: Option<EffectError>) -> EffectError {
     }
 }
 
-async fn leave(context: Context, waiting: Option<JoinHandle<()>>) -> Answer {
-    if let Some(waiting) = waiting {
-        waiting.abort();
+async fn leave_queue(context: EffectContext, acquire_task: Option<JoinHandle<()>>) -> EffectResult {
+    if let Some(acquire_task) = acquire_task {
+        acquire_task.abort();
         // Whether the task was aborted or had already finished, it has stopped after this await.
-        let _ = waiting.await;
+        let _ = acquire_task.await;
     }
-    let left = context.store.leave(&context.lock_groups, &context.node, &context.nonce).await;
-    Ok(Outcome::LeftQueue { held: left?.is_some() })
+    let left =
+        context.store.leave_queues(&context.lock_groups, &context.node, &context.nonce).await;
+    Ok(EffectOutcome::LeftQueue { held: left?.is_some() })
 }
 
-async fn record(context: Context) -> Answer {
-    within(HEALTH, context.executor().await?.record()).await?;
-    Ok(Outcome::Recorded)
+async fn record_workloads(context: EffectContext) -> EffectResult {
+    call_with_timeout(HEALTH_TIMEOUT, context.executor().await?.record()).await?;
+    Ok(EffectOutcome::Recorded)
 }
 
 /// Installs a plan. There is no timeout, because an installation must never be abandoned half-way.
-async fn apply(context: Context, plan: PlanId) -> Answer {
+async fn apply_plan(context: EffectContext, plan: PlanId) -> EffectResult {
     let executor = context.executor().await?;
-    let outcome = applied(context.watched(&executor, &plan, executor.apply(plan.as_str())).await)?;
-    if matches!(outcome, Outcome::PackagesFailed(_)) {
+    let outcome = parse_apply_outcome(
+        context.run_with_progress(&executor, &plan, executor.apply(plan.as_str())).await,
+    )?;
+    if matches!(outcome, EffectOutcome::PackagesFailed(_)) {
         // This kind of failure does not halt the group, which is where the on-failure hooks
         // normally run.
-        context.tell_of_failure().await;
+        context.run_failure_hooks().await;
     }
     Ok(outcome)
 }
 
 /// Completes an installation that ran during boot. There is no timeout, because an interrupted boot
 /// may have left the whole installation to do.
-async fn finish(context: Context, plan: PlanId) -> Answer {
+async fn finish_apply_at_boot(context: EffectContext, plan: PlanId) -> EffectResult {
     let executor = context.executor().await?;
-    applied(context.watched(&executor, &plan, executor.finish(plan.as_str())).await)
+    parse_apply_outcome(
+        context.run_with_progress(&executor, &plan, executor.finish(plan.as_str())).await,
+    )
 }
 
-fn applied(answer: zbus::Result<Json<ApplyReport>>) -> Answer {
-    let report: ApplyReport = parse(&answer.map_err(CallError::Reply)?)?;
+fn parse_apply_outcome(response: zbus::Result<Json<ApplyReport>>) -> EffectResult {
+    let report: ApplyReport = parse_response(&response.map_err(CallError::Reply)?)?;
     Ok(match report {
-        ApplyReport::Applied => Outcome::Applied,
-        ApplyReport::Refused { reason } => Outcome::ApplyRefused(reason),
-        ApplyReport::Failed { reason, alone: true } => Outcome::PackagesFailed(reason),
-        ApplyReport::Failed { reason, alone: false } => Outcome::ApplyFailed(reason),
+        ApplyReport::Applied => EffectOutcome::Applied,
+        ApplyReport::Refused { reason } => EffectOutcome::ApplyRefused(reason),
+        ApplyReport::Failed { reason, confined_to_packages: true } => {
+            EffectOutcome::PackagesFailed(reason)
+        }
+        ApplyReport::Failed { reason, confined_to_packages: false } => {
+            EffectOutcome::ApplyFailed(reason)
+        }
     })
 }
 
 /// Rolls back a plan. There is no timeout, because a rollback must never be abandoned half-way.
-async fn undo(context: Context, plan: PlanId) -> Answer {
+async fn roll_back_plan(context: EffectContext, plan: PlanId) -> EffectResult {
     let executor = context.executor().await?;
     // For a requested rollback, the preflight has already waited for services that are still
     // starting.
-    let answer = if context.cycle.rollback {
-        context.watched(&executor, &plan, executor.roll_back(plan.as_str())).await
-    } else if let Some(awaited) = leaving::awaited(&executor).await? {
+    let response = if context.cycle.rollback {
+        context.run_with_progress(&executor, &plan, executor.roll_back(plan.as_str())).await
+    } else if let Some(awaited) = disruption::check_still_starting(&executor).await? {
         return Ok(awaited);
     } else {
-        context.watched(&executor, &plan, executor.undo(plan.as_str())).await
+        context.run_with_progress(&executor, &plan, executor.undo(plan.as_str())).await
     };
-    let UndoAnswer { report, notes, log } = parse(&answer.map_err(CallError::Reply)?)?;
+    let RollbackReply { report, notes, log } =
+        parse_response(&response.map_err(CallError::Reply)?)?;
     let notes = (!notes.is_empty()).then(|| {
         let log = log.map(|log| format!("; log: {log}")).unwrap_or_default();
-        format!("an update was rolled back: {}{log}", reason::list(&notes, NOTES_BYTES))
+        format!(
+            "an update was rolled back: {}{log}",
+            failure_reason::join_sentences(&notes, MAX_NOTES_BYTES)
+        )
     });
     Ok(match report {
-        UndoReport::Undone => Outcome::Undone { notes },
-        UndoReport::Impossible { reason } => Outcome::UndoImpossible(reason),
-        UndoReport::Failed { reason } => Outcome::UndoFailed(reason),
+        RollbackReport::Undone => EffectOutcome::RolledBack { notes },
+        RollbackReport::Impossible { reason } => EffectOutcome::RollbackImpossible(reason),
+        RollbackReport::Failed { reason } => EffectOutcome::RollbackFailed(reason),
     })
 }
 
 /// Restores the recorded workloads. Services that still use replaced files are restarted first, so
 /// that the restore can start any that fail to come back.
-async fn restore(context: Context, plan: Option<PlanId>, grace: Duration) -> Answer {
+async fn restore_workloads(
+    context: EffectContext,
+    plan: Option<PlanId>,
+    grace: Duration,
+) -> EffectResult {
     let executor = context.executor().await?;
     if let Some(plan) = plan {
-        context.show(restart_stale(&executor, &plan).await?);
+        context.publish_stale_report(restart_stale(&executor, &plan).await?);
     }
     // The timeout covers starting units and containers, waiting for the containers to become
     // healthy, and recreating them with newer images.
     let limit = grace + Duration::from_secs(3600);
-    let restored = parse(&within(limit, executor.restore(grace.as_secs())).await?)?;
+    let restored =
+        parse_response(&call_with_timeout(limit, executor.restore(grace.as_secs())).await?)?;
     // A post-boot hook that fails stays pending, and the node counts as unhealthy until it
     // succeeds.
-    context.hooks(Point::PostBoot).await?;
-    Ok(Outcome::Restored(restored))
+    context.run_hooks(HookPoint::PostBoot).await?;
+    Ok(EffectOutcome::Restored(restored))
 }
 
 /// Restarts the services that use replaced files. Returns `None` if an executor from before an
@@ -430,66 +480,73 @@ async fn restore(context: Context, plan: Option<PlanId>, grace: Duration) -> Ans
 async fn restart_stale(
     executor: &ExecutorProxy<'_>,
     plan: &PlanId,
-) -> Result<Option<Report>, CallError> {
-    let call = tokio::time::timeout(RESTART, executor.restart_stale(plan.as_str())).await;
+) -> Result<Option<StaleReport>, CallError> {
+    let call = tokio::time::timeout(RESTART_TIMEOUT, executor.restart_stale(plan.as_str())).await;
     match call {
-        Err(_) => Err(CallError::Timeout(RESTART)),
+        Err(_) => Err(CallError::Timeout(RESTART_TIMEOUT)),
         Ok(Err(error)) if is_unknown_method(&error) => Ok(None),
-        Ok(answer) => parse(&answer.map_err(CallError::Reply)?).map(Some),
+        Ok(response) => parse_response(&response.map_err(CallError::Reply)?).map(Some),
     }
 }
 
 /// Checks the node's health. `accept_rollback` means that the update failed on this node, so a
 /// rollback to the previous versions also passes. `in_failed_phase` means that the update failed
 /// and no rollback is in progress.
-async fn verify(context: Context, plan: Option<PlanId>, failed: bool, fails: bool) -> Answer {
-    if fails {
-        context.tell_of_failure().await;
+async fn verify_health(
+    context: EffectContext,
+    plan: Option<PlanId>,
+    accept_rollback: bool,
+    in_failed_phase: bool,
+) -> EffectResult {
+    if in_failed_phase {
+        context.run_failure_hooks().await;
     }
     let plan = plan.as_ref().map_or("", PlanId::as_str);
     let executor = context.executor().await?;
-    if !fails {
+    if !in_failed_phase {
         // Try again to start the workloads that were still down at the last health check. The
         // result is ignored: the check below finds anything that stays down, and an executor from
         // before an upgrade lacks the method.
-        let _ = within(HEALTH, executor.restore_again()).await;
+        let _ = call_with_timeout(HEALTH_TIMEOUT, executor.restore_again()).await;
     }
-    let mut report: HealthReport = parse(&within(HEALTH, executor.verify(plan, failed)).await?)?;
-    report.failing.extend(context.hooks(Point::PostBoot).await?);
-    Ok(Outcome::Verified(report))
+    let mut report: HealthReport = parse_response(
+        &call_with_timeout(HEALTH_TIMEOUT, executor.verify(plan, accept_rollback)).await?,
+    )?;
+    report.failing.extend(context.run_hooks(HookPoint::PostBoot).await?);
+    Ok(EffectOutcome::Verified(report))
 }
 
-async fn confirm(context: Context, plan: Option<PlanId>) -> Answer {
+async fn confirm_update(context: EffectContext, plan: Option<PlanId>) -> EffectResult {
     let plan = plan.as_ref().map_or("", PlanId::as_str);
-    within(QUICK, context.executor().await?.confirm(plan)).await?;
-    context.tell_followers(LastUpdate::Good).await;
-    Ok(Outcome::Confirmed)
+    call_with_timeout(QUICK_CALL_TIMEOUT, context.executor().await?.confirm(plan)).await?;
+    context.publish_to_followers(LastUpdate::Good).await;
+    Ok(EffectOutcome::Confirmed)
 }
 
 /// Publishes that the node is back in service, and only then releases its slot. The next node thus
 /// drains only after this node, and any etcd member it hosts, is back. A node that never went down
 /// skips the wait for etcd.
-async fn release(context: Context, settle: Duration, was_down: bool) -> Answer {
-    flushed(&context.publisher).await?;
+async fn release_slot(context: EffectContext, settle: Duration, was_down: bool) -> EffectResult {
+    ensure_record_published(&context.publisher).await?;
     if was_down {
         let addresses = node::addresses()?;
-        context.store.all_well(&addresses).await.map_err(EffectError::Quorum)?;
+        context.store.check_voters_healthy(&addresses).await.map_err(EffectError::Quorum)?;
     }
     let (groups, node, nonce) = (&context.lock_groups, &context.node, &context.nonce);
     context.store.release(groups, node, nonce, settle).await?;
-    Ok(Outcome::Released)
+    Ok(EffectOutcome::Released)
 }
 
-async fn publish_halt(context: Context, halt: Halt) -> Answer {
+async fn publish_halt(context: EffectContext, halt: Halt) -> EffectResult {
     let (by, reason) = (halt.by.clone(), halt.reason.clone());
-    let change = Change { op: AdminOp::Halt { halt, for_secs: None }, by, reason };
-    let mut halted = Ok(Outcome::Halted);
+    let change = SemaphoreChange { op: AdminOp::Halt { halt, for_secs: None }, by, reason };
+    let mut halted = Ok(EffectOutcome::Halted);
     for group in &context.groups {
         if let Err(error) = context.store.halt_after_failure(group, &change).await {
             halted = Err(error.into());
             break;
         }
     }
-    context.tell_of_failure().await;
+    context.run_failure_hooks().await;
     halted
 }

@@ -5,54 +5,55 @@ use std::time::Duration;
 
 use lockkeeper_api::{Json, error::is_unknown_method};
 use lockkeeper_core::{
-    cycle::event::{Event, Outcome},
-    packages::unfinished::Unfinished,
+    cycle::event::{EffectOutcome, Event},
+    packages::unfinished::UnfinishedPackages,
 };
 
 use super::{
-    Input,
-    context::{Answer, Context},
+    DriverInput,
+    context::{EffectContext, EffectResult},
 };
-use crate::calls::{CallError, QUICK, parse, within};
+use crate::executor_calls::{CallError, QUICK_CALL_TIMEOUT, call_with_timeout, parse_response};
 
 /// An idle executor has exited after this long without a call.
-const LEAVES: Duration = Duration::from_secs(35);
+const EXECUTOR_IDLE_EXIT_WAIT: Duration = Duration::from_secs(35);
 
 /// Repairs half-installed packages. There is no timeout, because a repair must never be abandoned
 /// half-way.
-pub(super) async fn repair(context: Context) -> Answer {
+pub(super) async fn repair(context: EffectContext) -> EffectResult {
     let executor = context.executor().await?;
-    let repaired = context.watching_scripts(&executor, executor.repair()).await;
+    let repaired = context.run_with_script_watch(&executor, executor.repair()).await;
     repaired.map_err(CallError::Reply)?;
-    evidence(context).await
+    read_reboot_evidence(context).await
 }
 
-impl Context {
+impl EffectContext {
     /// Asks the executor for half-installed packages, and also passes the result to the state
     /// machine.
-    pub(super) async fn packages(&self) -> Result<Unfinished, CallError> {
-        let answer = match self.ask().await? {
+    pub(super) async fn scan_unfinished_packages(&self) -> Result<UnfinishedPackages, CallError> {
+        let response = match self.query_unfinished().await? {
             // An executor from before an upgrade is still running. Wait for it to exit, then call
             // the new one.
             Err(error) if is_unknown_method(&error) => {
-                tokio::time::sleep(LEAVES).await;
-                self.ask().await?
+                tokio::time::sleep(EXECUTOR_IDLE_EXIT_WAIT).await;
+                self.query_unfinished().await?
             }
-            answer => answer,
+            response => response,
         };
-        let seen: Unfinished = parse(&answer.map_err(CallError::Reply)?)?;
-        let _ = self.inputs.send(Input::Event(Event::Packages(seen.clone())));
-        Ok(seen)
+        let unfinished: UnfinishedPackages = parse_response(&response.map_err(CallError::Reply)?)?;
+        let _ = self.inputs.send(DriverInput::Event(Event::Packages(unfinished.clone())));
+        Ok(unfinished)
     }
 
-    async fn ask(&self) -> Result<zbus::Result<Json<Unfinished>>, CallError> {
+    async fn query_unfinished(&self) -> Result<zbus::Result<Json<UnfinishedPackages>>, CallError> {
         let executor = self.executor().await?;
-        let answer = tokio::time::timeout(QUICK, executor.unfinished()).await;
-        answer.map_err(|_| CallError::Timeout(QUICK))
+        let response = tokio::time::timeout(QUICK_CALL_TIMEOUT, executor.unfinished()).await;
+        response.map_err(|_| CallError::Timeout(QUICK_CALL_TIMEOUT))
     }
 }
 
-pub(super) async fn evidence(context: Context) -> Answer {
-    let answer = within(QUICK, context.executor().await?.reboot_evidence()).await?;
-    Ok(Outcome::EvidenceRead(parse(&answer)?))
+pub(super) async fn read_reboot_evidence(context: EffectContext) -> EffectResult {
+    let response =
+        call_with_timeout(QUICK_CALL_TIMEOUT, context.executor().await?.reboot_evidence()).await?;
+    Ok(EffectOutcome::RebootEvidenceRead(parse_response(&response)?))
 }

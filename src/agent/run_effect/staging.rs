@@ -3,85 +3,102 @@
 
 use std::{io, os::fd::OwnedFd, time::Duration};
 
-use lockkeeper_api::executor::{ExecutorProxy, Lacks};
+use lockkeeper_api::executor::{ExecutorProxy, MissingImageData};
+use lockkeeper_chunks::wire;
 use lockkeeper_core::{
     cycle::{
-        event::Outcome,
-        state::{State, SupplyTask},
+        event::EffectOutcome,
+        state::{PreparationTask, State},
     },
     packages::plan::{PlanId, SystemImage},
 };
-use lockkeeper_download::pieces::{self, PiecesError};
-use lockkeeper_pieces::wire;
+use lockkeeper_download::chunks::{self, ChunkDownloadError};
 use tracing::info;
 
 use super::{
     channel,
-    context::{Answer, Context},
+    context::{EffectContext, EffectResult},
     error::EffectError,
 };
-use crate::calls::{parse, within};
+use crate::executor_calls::{call_with_timeout, parse_response};
 
 /// Timeout for finding out which chunks are missing, which reads two images and writes one.
-const LOOK: Duration = Duration::from_secs(3600);
+const MISSING_CHUNKS_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Returns the system image of the plan being staged, or `None` if the plan has no image.
-pub(super) fn image(state: &State, id: &PlanId) -> Option<SystemImage> {
-    match &state.supply.task {
-        SupplyTask::Staging { plan, .. } if plan.id == *id => plan.image.as_deref().cloned(),
+pub(super) fn image_to_stage(state: &State, id: &PlanId) -> Option<SystemImage> {
+    match &state.preparation.task {
+        PreparationTask::Staging { plan, .. } if plan.id == *id => plan.image.as_deref().cloned(),
         _ => None,
     }
 }
 
 /// Downloads and verifies everything that a plan needs.
-pub(super) async fn stage(context: Context, plan: PlanId, image: Option<SystemImage>) -> Answer {
-    if let Some(metered) = context.metered().await {
+pub(super) async fn stage(
+    context: EffectContext,
+    plan: PlanId,
+    image: Option<SystemImage>,
+) -> EffectResult {
+    if let Some(metered) = context.check_metered().await {
         return Ok(metered);
     }
     let executor = context.executor().await?;
     let staging = async {
         if let Some(image) = &image {
-            bring(&context, &executor, &plan, image).await?;
+            download_image(&context, &executor, &plan, image).await?;
         }
-        within(STAGE, executor.stage(plan.as_str())).await.map_err(EffectError::Call)
+        call_with_timeout(STAGE_TIMEOUT, executor.stage(plan.as_str()))
+            .await
+            .map_err(EffectError::Call)
     };
-    context.watched(&executor, &plan, staging).await?;
-    Ok(Outcome::Staged)
+    context.run_with_progress(&executor, &plan, staging).await?;
+    Ok(EffectOutcome::Staged)
 }
 
 /// Downloads a plan's system image into an image slot, unless a slot already contains it.
-async fn bring(
-    context: &Context,
+async fn download_image(
+    context: &EffectContext,
     executor: &ExecutorProxy<'_>,
     plan: &PlanId,
     image: &SystemImage,
 ) -> Result<(), EffectError> {
     // Without a channel, an administrator has put the image into the slot manually.
     let Some(followed) = &context.channel else { return Ok(()) };
-    let (index, path) = channel::bring_index(context, followed, image).await?;
-    let lacks = parse(&within(LOOK, executor.lacks(plan.as_str())).await?)?;
-    let Lacks::Pieces(runs) = lacks else { return Ok(()) };
-    let remote = channel::remote(context, followed)?;
-    let pipe = io::pipe().and_then(|(end, start)| Ok((end, wire::sender(start.into())?)));
+    let (index, path) = channel::fetch_index(context, followed, image).await?;
+    let missing = parse_response(
+        &call_with_timeout(MISSING_CHUNKS_TIMEOUT, executor.lacks(plan.as_str())).await?,
+    )?;
+    let MissingImageData::Chunks(runs) = missing else { return Ok(()) };
+    let remote = channel::mirror_transport(context, followed)?;
+    let pipe = io::pipe().and_then(|(end, start)| Ok((end, wire::pipe_sender(start.into())?)));
     let (receiver, mut sender) = pipe.map_err(EffectError::Pipe)?;
     let sending = async {
-        let sent = pieces::fetch(&remote, &path, &index, &runs, &mut sender).await;
+        let sent = chunks::download_chunks(&remote, &path, &index, &runs, &mut sender).await;
         // Close the pipe so that the executor sees end of file.
         drop(sender);
         sent
     };
-    let taking = within(STAGE, executor.take_image(plan.as_str(), OwnedFd::from(receiver).into()));
-    match tokio::join!(sending, taking) {
+    let receiving = call_with_timeout(
+        STAGE_TIMEOUT,
+        executor.take_image(plan.as_str(), OwnedFd::from(receiver).into()),
+    );
+    match tokio::join!(sending, receiving) {
         (Ok(bytes), Ok(())) => {
-            info!("image {}: downloaded {bytes} of {} bytes", image.version, index.packed_size());
+            info!(
+                "image {}: downloaded {bytes} of {} bytes",
+                image.version,
+                index.data_file_size()
+            );
             Ok(())
         }
         // Report the root cause. The other end of the pipe only saw end of file or a broken pipe.
-        (Err(error @ (PiecesError::Fetch(_) | PiecesError::Unknown(_))), _) => Err(error.into()),
+        (Err(error @ (ChunkDownloadError::Fetch(_) | ChunkDownloadError::UnknownRange(_))), _) => {
+            Err(error.into())
+        }
         (_, Err(error)) => Err(error.into()),
         (Err(error), Ok(())) => Err(error.into()),
     }
 }
 
 /// Timeout for staging, long enough for a whole point release from a slow mirror.
-pub(super) const STAGE: Duration = Duration::from_secs(6 * 3600);
+pub(super) const STAGE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);

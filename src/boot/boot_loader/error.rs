@@ -2,12 +2,11 @@
 
 use std::{io, path::PathBuf};
 
-use lockkeeper_host::trust::Untrusted;
+use lockkeeper_host::trust::UntrustedFile;
 
 /// The next boot's kernel, or the Secure Boot state, cannot be determined from the boot loader's
 /// and firmware's files.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum LoaderError {
     #[error("the boot loader {0} is not supported")]
     UnknownLoader(String),
@@ -38,11 +37,11 @@ pub enum LoaderError {
     #[error("{loader}'s entry has a line that is not supported: {line}")]
     UnknownLine { loader: &'static str, line: String },
     #[error("cannot verify that the boot loader's {file} is in {}", directory.display())]
-    Elsewhere { file: String, directory: PathBuf },
+    UnresolvedPath { file: String, directory: PathBuf },
     #[error("the mount table cannot be read: {0}")]
     MountTable(#[source] io::Error),
     #[error(transparent)]
-    Untrusted(#[from] Untrusted),
+    Untrusted(#[from] UntrustedFile),
     #[error("cannot determine whether Secure Boot is enabled: efivarfs is not mounted")]
     NoEfivars,
 }

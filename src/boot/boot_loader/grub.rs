@@ -4,13 +4,13 @@
 use super::{
     error::LoaderError,
     grub_entry,
-    grub_env::{DEFAULT, ONCE, value},
-    grub_line::{self, Word},
+    grub_env::{NEXT_ENTRY, SAVED_ENTRY, lookup},
+    grub_line::{self, GrubToken},
 };
 
 /// Returns the path of the kernel that GRUB starts on an unattended boot.
-pub(super) fn kernel(menu: &str, variables: &str) -> Option<String> {
-    match Menu::parse(menu)?.chosen(variables)?.kernels.as_slice() {
+pub(super) fn next_kernel_path(menu: &str, variables: &str) -> Option<String> {
+    match GrubMenu::parse(menu)?.selected_entry(variables)?.kernels.as_slice() {
         [kernel] => Some(kernel.clone()),
         _ => None,
     }
@@ -18,29 +18,32 @@ pub(super) fn kernel(menu: &str, variables: &str) -> Option<String> {
 
 /// Returns the kernel, initrd and command line that GRUB starts on an unattended boot, if the whole
 /// entry is understood.
-pub(super) fn start(menu: &str, variables: &str) -> Result<grub_entry::Start, LoaderError> {
-    if !value(variables, ONCE).is_empty() {
+pub(super) fn next_boot_entry(
+    menu: &str,
+    variables: &str,
+) -> Result<grub_entry::GrubBootEntry, LoaderError> {
+    if !lookup(variables, NEXT_ENTRY).is_empty() {
         return Err(LoaderError::GrubOneShot);
     }
     let unknown = || LoaderError::UnknownDefault { loader: "GRUB" };
-    let menu = Menu::parse(menu).ok_or_else(unknown)?;
-    grub_entry::start(&menu.chosen(variables).ok_or_else(unknown)?.commands)
+    let menu = GrubMenu::parse(menu).ok_or_else(unknown)?;
+    grub_entry::parse(&menu.selected_entry(variables).ok_or_else(unknown)?.commands)
 }
 
 /// Finds a menu entry by index, id or title.
-fn find<'a>(entries: &'a [Entry], name: &str) -> Option<&'a Entry> {
+fn find_entry<'a>(entries: &'a [GrubMenuEntry], name: &str) -> Option<&'a GrubMenuEntry> {
     if let Ok(number) = name.parse::<usize>() {
         // An index is unreliable if this entry or an earlier one is conditional, since GRUB
         // evaluates that at boot.
-        let sure = entries.iter().take(number + 1).all(|entry| !entry.conditional);
-        return entries.get(number).filter(|_| sure);
+        let index_is_reliable = entries.iter().take(number + 1).all(|entry| !entry.conditional);
+        return entries.get(number).filter(|_| index_is_reliable);
     }
     entries.iter().find(|entry| entry.id == name || entry.title == name)
 }
 
 /// A `menuentry` or `submenu` in GRUB's menu.
 #[derive(Debug, Default)]
-struct Entry {
+struct GrubMenuEntry {
     title: String,
     id: String,
     /// The distinct kernel paths in all branches of the entry. The kernel is known only if there is
@@ -48,76 +51,76 @@ struct Entry {
     kernels: Vec<String>,
     /// The lines of the entry's body.
     commands: Vec<String>,
-    entries: Vec<Entry>,
+    entries: Vec<GrubMenuEntry>,
     /// Whether the entry is inside an `if`, and so may be absent at boot.
     conditional: bool,
 }
 
 #[derive(Debug, Default)]
-struct Menu {
-    entries: Vec<Entry>,
+struct GrubMenu {
+    entries: Vec<GrubMenuEntry>,
     /// The value that the menu assigns to GRUB's `default` variable.
     default: Option<String>,
     /// Whether the menu honours the one-shot variable `next_entry`.
-    once: bool,
+    supports_one_shot: bool,
 }
 
 /// The kind of block that an unclosed brace has opened in GRUB's menu.
-enum Block {
-    Entry(Entry),
+enum GrubBlock {
+    Entry(GrubMenuEntry),
     Other,
 }
 
-impl Menu {
+impl GrubMenu {
     /// Parses `grub.cfg`. Returns `None` if it is not structured like the output of
     /// `grub-mkconfig`.
     fn parse(text: &str) -> Option<Self> {
         let mut menu = Self::default();
-        let mut open: Vec<Block> = Vec::new();
+        let mut open: Vec<GrubBlock> = Vec::new();
         let mut conditions = 0_u32;
         for line in text.lines().map(str::trim) {
-            let words = grub_line::words(line)?;
-            let (opened, closed) = grub_line::conditions(&words);
+            let words = grub_line::tokenize(line)?;
+            let (opened, closed) = grub_line::count_if_blocks(&words);
             let first = words.first().map_or("", |word| &word.text);
-            let opens = words.last().is_some_and(|word| word.is("{"));
-            if let (Some(Block::Entry(entry)), false) = (open.last_mut(), first == "}") {
+            let opens = words.last().is_some_and(|word| word.is_keyword("{"));
+            if let (Some(GrubBlock::Entry(entry)), false) = (open.last_mut(), first == "}") {
                 entry.commands.push(line.to_owned());
             }
             match first {
                 "menuentry" | "submenu" => {
                     let conditional = conditions > 0;
-                    let entry = entry(&words).filter(|_| opens)?;
-                    open.push(Block::Entry(Entry { conditional, ..entry }));
+                    let entry = parse_entry_header(&words).filter(|_| opens)?;
+                    open.push(GrubBlock::Entry(GrubMenuEntry { conditional, ..entry }));
                 }
-                _ if opens => open.push(Block::Other),
+                _ if opens => open.push(GrubBlock::Other),
                 "}" => match open.pop()? {
-                    Block::Other => {}
-                    Block::Entry(entry) => match open.last_mut() {
-                        Some(Block::Entry(menu)) => menu.entries.push(entry),
-                        Some(Block::Other) => return None,
+                    GrubBlock::Other => {}
+                    GrubBlock::Entry(entry) => match open.last_mut() {
+                        Some(GrubBlock::Entry(menu)) => menu.entries.push(entry),
+                        Some(GrubBlock::Other) => return None,
                         None => menu.entries.push(entry),
                     },
                 },
                 "linux" | "linuxefi" => {
                     let path = &words.get(1)?.text;
-                    if let Some(Block::Entry(entry)) = open.last_mut()
+                    if let Some(GrubBlock::Entry(entry)) = open.last_mut()
                         && !entry.kernels.contains(path)
                     {
                         entry.kernels.push(path.clone());
                     }
                 }
-                "set" => menu.set(&words.get(1)?.text)?,
-                _ => menu.set(first)?,
+                "set" => menu.apply_assignment(&words.get(1)?.text)?,
+                _ => menu.apply_assignment(first)?,
             }
             conditions = (conditions + opened).checked_sub(closed)?;
         }
         (open.is_empty() && conditions == 0).then_some(menu)
     }
 
-    fn set(&mut self, assignment: &str) -> Option<()> {
+    fn apply_assignment(&mut self, assignment: &str) -> Option<()> {
         match assignment.strip_prefix("default=") {
             None => {}
-            Some("${next_entry}") => self.once = true,
+            Some("${next_entry}") => self.supports_one_shot = true,
             // `default` is set twice, and the effective value is only decided at boot.
             Some(_) if self.default.is_some() => return None,
             Some(value) => self.default = Some(value.to_owned()),
@@ -126,11 +129,11 @@ impl Menu {
     }
 
     /// Returns the entry that GRUB boots, descending into submenus.
-    fn chosen(&self, variables: &str) -> Option<&Entry> {
+    fn selected_entry(&self, variables: &str) -> Option<&GrubMenuEntry> {
         let mut entries = &self.entries;
-        let mut parts = self.choice(variables)?.split('>').peekable();
+        let mut parts = self.selected_entry_path(variables)?.split('>').peekable();
         while let Some(part) = parts.next() {
-            let entry = find(entries, part)?;
+            let entry = find_entry(entries, part)?;
             if parts.peek().is_none() {
                 return Some(entry).filter(|entry| entry.entries.is_empty());
             }
@@ -140,19 +143,19 @@ impl Menu {
     }
 
     /// Returns the path of the entry that GRUB boots, in the form `submenu>entry`.
-    fn choice<'a>(&'a self, variables: &'a str) -> Option<&'a str> {
+    fn selected_entry_path<'a>(&'a self, variables: &'a str) -> Option<&'a str> {
         // Give up if `prev_saved_entry` (an older one-shot mechanism) or `initrdfail` (Ubuntu's
         // marker of a failed boot) is set: both change the selection.
-        if ["prev_saved_entry", "initrdfail"].iter().any(|name| !value(variables, name).is_empty())
+        if ["prev_saved_entry", "initrdfail"].iter().any(|name| !lookup(variables, name).is_empty())
         {
             return None;
         }
-        let once = value(variables, ONCE);
+        let once = lookup(variables, NEXT_ENTRY);
         if !once.is_empty() {
-            return self.once.then_some(once);
+            return self.supports_one_shot.then_some(once);
         }
         let choice = match self.default.as_deref()? {
-            "${saved_entry}" => value(variables, DEFAULT),
+            "${saved_entry}" => lookup(variables, SAVED_ENTRY),
             fixed => fixed,
         };
         match choice {
@@ -164,11 +167,13 @@ impl Menu {
 }
 
 /// Parses an entry header such as `menuentry 'TITLE' --class … $menuentry_id_option 'ID' {`.
-fn entry(words: &[Word]) -> Option<Entry> {
-    let title = words.get(1).filter(|title| !title.is("{"))?.text.clone();
-    let option = words.iter().position(|word| word.is("$menuentry_id_option") || word.is("--id"));
+fn parse_entry_header(words: &[GrubToken]) -> Option<GrubMenuEntry> {
+    let title = words.get(1).filter(|title| !title.is_keyword("{"))?.text.clone();
+    let option = words
+        .iter()
+        .position(|word| word.is_keyword("$menuentry_id_option") || word.is_keyword("--id"));
     let id = option.and_then(|at| words.get(at + 1)).map(|id| id.text.clone());
-    Some(Entry { title, id: id.unwrap_or_default(), ..Entry::default() })
+    Some(GrubMenuEntry { title, id: id.unwrap_or_default(), ..GrubMenuEntry::default() })
 }
 
 #[cfg(test)]
@@ -176,19 +181,19 @@ mod tests {
     use super::*;
 
     const MENU: &str = include_str!("../../../tests/fixtures/kernel/debian-12/grub.cfg");
-    const ONCE: &str = include_str!("../../../tests/fixtures/kernel/debian-12/grubenv");
+    const ONE_SHOT_ENV: &str = include_str!("../../../tests/fixtures/kernel/debian-12/grubenv");
     const NEWEST: &str = "/boot/vmlinuz-6.1.0-56-cloud-amd64";
     const EARLIER: &str = "/boot/vmlinuz-6.1.0-54-cloud-amd64";
     const OLDEST: &str = "/boot/vmlinuz-6.1.0-9-cloud-amd64";
 
-    fn saved() -> String {
+    fn menu_with_saved_default() -> String {
         MENU.replace("set default=\"0\"", "set default=\"${saved_entry}\"")
     }
 
     #[test]
-    fn the_first_entry_is_started_where_nothing_else_is_said() {
-        assert_eq!(kernel(MENU, "").as_deref(), Some(NEWEST));
-        assert_eq!(kernel(&saved(), "").as_deref(), Some(NEWEST));
+    fn first_entry_boots_by_default() {
+        assert_eq!(next_kernel_path(MENU, "").as_deref(), Some(NEWEST));
+        assert_eq!(next_kernel_path(&menu_with_saved_default(), "").as_deref(), Some(NEWEST));
     }
 
     #[test]
@@ -209,37 +214,42 @@ mod tests {
             ("0>1", None),
         ] {
             let menu = MENU.replace("set default=\"0\"", &format!("set default=\"{choice}\""));
-            assert_eq!(kernel(&menu, "").as_deref(), expected, "{choice}");
+            assert_eq!(next_kernel_path(&menu, "").as_deref(), expected, "{choice}");
             let variables = format!("# GRUB Environment Block\nsaved_entry={choice}\n####");
-            assert_eq!(kernel(&saved(), &variables).as_deref(), expected, "{choice}");
+            assert_eq!(
+                next_kernel_path(&menu_with_saved_default(), &variables).as_deref(),
+                expected,
+                "{choice}"
+            );
         }
     }
 
     #[test]
-    fn a_choice_for_one_boot_comes_first() {
-        assert!(ONCE.contains("\nsaved_entry=1>2\n"), "{ONCE}");
-        assert_eq!(kernel(MENU, ONCE).as_deref(), Some(OLDEST));
-        assert_eq!(kernel(&saved(), "prev_saved_entry=1>2\n"), None);
+    fn one_shot_entry_overrides_the_default() {
+        assert!(ONE_SHOT_ENV.contains("\nsaved_entry=1>2\n"), "{ONE_SHOT_ENV}");
+        assert_eq!(next_kernel_path(MENU, ONE_SHOT_ENV).as_deref(), Some(OLDEST));
+        assert_eq!(next_kernel_path(&menu_with_saved_default(), "prev_saved_entry=1>2\n"), None);
     }
 
     #[test]
-    fn all_of_the_chosen_entry_is_read_unless_the_choice_is_for_one_boot() {
+    fn selected_entry_is_parsed_fully_unless_it_is_one_shot() {
         let search = "insmod gzio\n\tsearch --no-floppy --fs-uuid --set=root 0123-abcd";
-        let menu = saved().replace("insmod gzio", search);
-        let start = start(&menu, "saved_entry=1>2\n").unwrap();
+        let menu = menu_with_saved_default().replace("insmod gzio", search);
+        let start = next_boot_entry(&menu, "saved_entry=1>2\n").unwrap();
         assert_eq!(start.kernel, EARLIER);
         assert_eq!(start.initrd, EARLIER.replace("vmlinuz", "initrd.img"));
-        assert_eq!(start.options, format!("BOOT_IMAGE={EARLIER} root=/dev/sda1 ro quiet"));
-        assert_eq!(start.file_system, "0123-abcd");
-        let said =
-            |menu: &str, variables: &str| super::start(menu, variables).unwrap_err().to_string();
-        assert!(said(&menu, ONCE).starts_with("GRUB has a one-shot entry"));
-        assert!(said(&menu, "saved_entry=9").ends_with("which entry GRUB starts next"));
-        assert!(said(MENU, "").contains("file system"), "the fixture has no search command");
+        assert_eq!(start.command_line, format!("BOOT_IMAGE={EARLIER} root=/dev/sda1 ro quiet"));
+        assert_eq!(start.file_system_uuid, "0123-abcd");
+        let error_for = |menu: &str, variables: &str| {
+            super::next_boot_entry(menu, variables).unwrap_err().to_string()
+        };
+        assert!(error_for(&menu, ONE_SHOT_ENV).starts_with("GRUB has a one-shot entry"));
+        assert!(error_for(&menu, "saved_entry=9").ends_with("which entry GRUB starts next"));
+        assert!(error_for(MENU, "").contains("file system"), "the fixture has no search command");
     }
 
     #[test]
-    fn what_is_not_understood_is_not_guessed() {
+    fn ambiguous_or_malformed_menus_yield_no_kernel() {
         let twice = format!("{MENU}\nset default=\"1>2\"\n");
         let sometimes = format!("if [ x = y ] ; then\nmenuentry 'other' {{\n}}\nfi\n{MENU}");
         let variable = MENU.replace("set default=\"0\"", "set default=\"$other\"");
@@ -248,7 +258,7 @@ mod tests {
         let two = MENU.replacen("\tinitrd", "\tlinux /other\n\tinitrd", 1);
         for menu in [&twice, &sometimes, &variable, cut, "", "menuentry x {\n}\n", &one_line, &two]
         {
-            assert_eq!(kernel(menu, ""), None, "{menu}");
+            assert_eq!(next_kernel_path(menu, ""), None, "{menu}");
         }
     }
 
@@ -256,29 +266,29 @@ mod tests {
     const CLOUD: &str = include_str!("../../../tests/fixtures/kernel/ubuntu-24.04/grub-cloud.cfg");
 
     #[test]
-    fn the_menu_of_an_ubuntu_server_is_understood() {
+    fn ubuntu_server_menu_is_parsed() {
         let (newest, earlier) = ("/vmlinuz-6.8.0-51-generic", "/vmlinuz-6.8.0-49-generic");
         let pinned = "gnulinux-advanced-0f-1e>gnulinux-6.8.0-49-generic-advanced-0f-1e";
         let menu = SERVER.replace("set default=\"0\"", &format!("set default=\"{pinned}\""));
-        assert_eq!(kernel(SERVER, "").as_deref(), Some(newest));
-        assert_eq!(kernel(&menu, "").as_deref(), Some(earlier));
-        assert_eq!(kernel(SERVER, "next_entry=1>2\n").as_deref(), Some(earlier));
-        assert_eq!(kernel(SERVER, "recordfail=1\n").as_deref(), Some(newest));
-        assert_eq!(kernel(SERVER, "initrdfail=1\n"), None);
-        assert_eq!(kernel(SERVER, "next_entry=2\n"), Some("/memtest86+x64.efi".into()));
-        let start = start(&menu, "").unwrap();
-        assert_eq!((&*start.kernel, &*start.file_system), (earlier, "2d-3c"));
+        assert_eq!(next_kernel_path(SERVER, "").as_deref(), Some(newest));
+        assert_eq!(next_kernel_path(&menu, "").as_deref(), Some(earlier));
+        assert_eq!(next_kernel_path(SERVER, "next_entry=1>2\n").as_deref(), Some(earlier));
+        assert_eq!(next_kernel_path(SERVER, "recordfail=1\n").as_deref(), Some(newest));
+        assert_eq!(next_kernel_path(SERVER, "initrdfail=1\n"), None);
+        assert_eq!(next_kernel_path(SERVER, "next_entry=2\n"), Some("/memtest86+x64.efi".into()));
+        let start = next_boot_entry(&menu, "").unwrap();
+        assert_eq!((&*start.kernel, &*start.file_system_uuid), (earlier, "2d-3c"));
         let options = "root=/dev/mapper/ubuntu--vg-ubuntu--lv ro";
-        assert_eq!(start.options, format!("BOOT_IMAGE={earlier} {options}"));
+        assert_eq!(start.command_line, format!("BOOT_IMAGE={earlier} {options}"));
     }
 
     #[test]
-    fn the_menu_of_an_ubuntu_cloud_image_is_understood_whichever_way_it_starts_the_kernel() {
+    fn ubuntu_cloud_menu_with_initrd_fallback_is_parsed() {
         let newest = "/boot/vmlinuz-6.8.0-1021-aws";
-        assert_eq!(kernel(CLOUD, "").as_deref(), Some(newest));
-        let start = start(CLOUD, "").unwrap();
+        assert_eq!(next_kernel_path(CLOUD, "").as_deref(), Some(newest));
+        let start = next_boot_entry(CLOUD, "").unwrap();
         assert_eq!((&*start.kernel, &*start.initrd), (newest, "/boot/initrd.img-6.8.0-1021-aws"));
         let options = "root=PARTUUID=4b-5a ro console=tty1 console=ttyS0";
-        assert_eq!(start.options, format!("BOOT_IMAGE={newest} {options}"));
+        assert_eq!(start.command_line, format!("BOOT_IMAGE={newest} {options}"));
     }
 }

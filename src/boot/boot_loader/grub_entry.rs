@@ -6,19 +6,19 @@ use super::error::LoaderError;
 
 /// The kernel, initrd and command line of a GRUB entry, with paths as GRUB sees them.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Start {
+pub(super) struct GrubBootEntry {
     /// The kernel's path, relative to the root of its file system.
     pub kernel: String,
     /// The initrd's path, on the same file system as the kernel.
     pub initrd: String,
     /// The kernel command line as GRUB passes it, including `BOOT_IMAGE=`.
-    pub options: String,
+    pub command_line: String,
     /// The UUID of the file system that holds the kernel and initrd.
-    pub file_system: String,
+    pub file_system_uuid: String,
 }
 
 /// GRUB commands that do not affect the kernel, initrd or command line.
-const ASIDE: [&str; 8] = [
+const IGNORED_COMMANDS: [&str; 8] = [
     "echo",
     "export",
     "gfxmode",
@@ -30,165 +30,177 @@ const ASIDE: [&str; 8] = [
 ];
 /// Opens the fallback branch in Ubuntu's cloud images, which first boot without an initrd and use
 /// one only after that has failed. We follow this branch, because it works without a retry.
-const WITH_INITRD: &str = "if [ \"${initrdfail}\" = 1 ]; then";
+const INITRD_FALLBACK_CONDITION: &str = "if [ \"${initrdfail}\" = 1 ]; then";
 /// Characters that have a special meaning in GRUB's script language.
-const SPECIAL: &str = "\\'\"$;&|<>{}()#*?[]~";
+const METACHARACTERS: &str = "\\'\"$;&|<>{}()#*?[]~";
 
 /// Parses the lines of a GRUB entry's body.
-pub(super) fn start(commands: &[String]) -> Result<Start, LoaderError> {
-    let mut read = Reading::default();
+pub(super) fn parse(commands: &[String]) -> Result<GrubBootEntry, LoaderError> {
+    let mut parser = GrubEntryParser::default();
     for line in commands {
-        read.command(line.trim())?;
+        parser.parse_command(line.trim())?;
     }
-    Ok(Start {
-        kernel: read.kernel.ok_or(LoaderError::NoKernel)?,
-        initrd: read.initrd.ok_or(LoaderError::NoInitrd)?,
-        options: read.options,
-        file_system: read.file_system.ok_or(LoaderError::NoFileSystem)?,
+    Ok(GrubBootEntry {
+        kernel: parser.kernel.ok_or(LoaderError::NoKernel)?,
+        initrd: parser.initrd.ok_or(LoaderError::NoInitrd)?,
+        command_line: parser.command_line,
+        file_system_uuid: parser.file_system.ok_or(LoaderError::NoFileSystem)?,
     })
 }
 
 #[derive(Default)]
-struct Reading {
+struct GrubEntryParser {
     kernel: Option<String>,
     initrd: Option<String>,
-    options: String,
+    command_line: String,
     file_system: Option<String>,
     /// Whether every branch so far runs a `search` for the boot file system.
-    found: bool,
+    root_searched: bool,
     /// The stack of enclosing `if` blocks.
-    conditions: Vec<Condition>,
+    conditions: Vec<GrubIfBlock>,
 }
 
 /// An open `if` block in a GRUB entry.
 #[derive(Default)]
-struct Condition {
+struct GrubIfBlock {
     /// Whether the `then` and the `else` branch each run a `search` for the boot file system.
-    found: [bool; 2],
+    root_searched: [bool; 2],
     /// Whether the parser is in the `else` branch.
-    turned: bool,
+    in_else: bool,
     /// Whether the block's condition is [`INITRD_FALLBACK_CONDITION`].
-    with_initrd: bool,
+    is_initrd_fallback: bool,
 }
 
-impl Reading {
-    fn command(&mut self, line: &str) -> Result<(), LoaderError> {
+impl GrubEntryParser {
+    fn parse_command(&mut self, line: &str) -> Result<(), LoaderError> {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         let Some((command, rest)) = words.split_first() else { return Ok(()) };
-        let sure = self.conditions.iter().all(|open| open.with_initrd && !open.turned);
-        let without_initrd = self.conditions.last().is_some_and(|o| o.with_initrd && o.turned);
+        let on_followed_branch =
+            self.conditions.iter().all(|open| open.is_initrd_fallback && !open.in_else);
+        let without_initrd =
+            self.conditions.last().is_some_and(|o| o.is_initrd_fallback && o.in_else);
         match *command {
-            "if" if rest.first() != Some(&"[") => Err(not_understood(line)),
-            "if" if line.ends_with(" fi") => aside(line),
+            "if" if rest.first() != Some(&"[") => Err(unsupported_line(line)),
+            "if" if line.ends_with(" fi") => check_one_line_if(line),
             "if" if ends_with_then(line) => {
-                let with_initrd = line == WITH_INITRD && self.conditions.is_empty();
-                self.conditions.push(Condition { with_initrd, ..Condition::default() });
+                let with_initrd = line == INITRD_FALLBACK_CONDITION && self.conditions.is_empty();
+                self.conditions.push(GrubIfBlock {
+                    is_initrd_fallback: with_initrd,
+                    ..GrubIfBlock::default()
+                });
                 Ok(())
             }
             "else" if rest.is_empty() => {
-                let last = self.conditions.last_mut().filter(|last| !last.turned);
-                last.ok_or_else(|| not_understood(line))?.turned = true;
+                let last = self.conditions.last_mut().filter(|last| !last.in_else);
+                last.ok_or_else(|| unsupported_line(line))?.in_else = true;
                 Ok(())
             }
             "fi" if rest.is_empty() => {
-                let last = self.conditions.pop().ok_or_else(|| not_understood(line))?;
-                if last.found == [true; 2] {
-                    self.is_found();
+                let last = self.conditions.pop().ok_or_else(|| unsupported_line(line))?;
+                if last.root_searched == [true; 2] {
+                    self.mark_root_searched();
                 }
                 Ok(())
             }
-            "search" => self.search(rest),
-            "linux" | "linuxefi" if sure && self.kernel.is_none() => self.linux(rest),
+            "search" => self.parse_search(rest),
+            "linux" | "linuxefi" if on_followed_branch && self.kernel.is_none() => {
+                self.parse_linux(rest)
+            }
             // The branch without an initrd may load the same kernel with other options.
             "linux" if without_initrd && rest.first().copied() == self.kernel.as_deref() => Ok(()),
-            "initrd" | "initrdefi" if sure && self.initrd.is_none() => self.initrd(rest),
+            "initrd" | "initrdefi" if on_followed_branch && self.initrd.is_none() => {
+                self.parse_initrd(rest)
+            }
             // Harmless before `search`, which overrides `root`.
-            "set" if sets(rest, "root=") && self.file_system.is_none() => Ok(()),
-            "set" if sets(rest, "gfxpayload=") => Ok(()),
+            "set" if is_assignment_to(rest, "root=") && self.file_system.is_none() => Ok(()),
+            "set" if is_assignment_to(rest, "gfxpayload=") => Ok(()),
             word if word.starts_with('#') => Ok(()),
-            word if ASIDE.contains(&word) && is_one(line) => Ok(()),
-            _ => Err(not_understood(line)),
+            word if IGNORED_COMMANDS.contains(&word) && is_single_command(line) => Ok(()),
+            _ => Err(unsupported_line(line)),
         }
     }
 
     /// Parses a `search` command. All branches must search for the same UUID, before the kernel is
     /// loaded.
-    fn search(&mut self, words: &[&str]) -> Result<(), LoaderError> {
-        let wanted = words.contains(&"--fs-uuid") && words.contains(&"--set=root");
-        let id = words.last().filter(|id| wanted && is_plain(id) && !id.starts_with('-'));
+    fn parse_search(&mut self, words: &[&str]) -> Result<(), LoaderError> {
+        let sets_root_by_uuid = words.contains(&"--fs-uuid") && words.contains(&"--set=root");
+        let id =
+            words.last().filter(|id| sets_root_by_uuid && is_literal(id) && !id.starts_with('-'));
         let same = |id: &&str| self.file_system.as_deref().is_none_or(|known| known == *id);
         match id.copied().filter(|id| same(id) && self.kernel.is_none()) {
             Some(id) => {
                 self.file_system = Some(id.to_owned());
-                self.is_found();
+                self.mark_root_searched();
                 Ok(())
             }
-            None => Err(not_understood(&format!("search {}", words.join(" ")))),
+            None => Err(unsupported_line(&format!("search {}", words.join(" ")))),
         }
     }
 
-    fn is_found(&mut self) {
+    fn mark_root_searched(&mut self) {
         match self.conditions.last_mut() {
-            None => self.found = true,
-            Some(last) => last.found[usize::from(last.turned)] = true,
+            None => self.root_searched = true,
+            Some(last) => last.root_searched[usize::from(last.in_else)] = true,
         }
     }
 
-    fn linux(&mut self, words: &[&str]) -> Result<(), LoaderError> {
-        if !self.found {
+    fn parse_linux(&mut self, words: &[&str]) -> Result<(), LoaderError> {
+        if !self.root_searched {
             return Err(LoaderError::NoFileSystem);
         }
-        let plain = words.iter().all(|word| is_plain(word));
+        let plain = words.iter().all(|word| is_literal(word));
         let Some((path, options)) = words.split_first().filter(|_| plain) else {
-            return Err(not_understood(&format!("linux {}", words.join(" "))));
+            return Err(unsupported_line(&format!("linux {}", words.join(" "))));
         };
         let first = format!("BOOT_IMAGE={path}");
-        self.options = [&[&*first], options].concat().join(" ");
+        self.command_line = [&[&*first], options].concat().join(" ");
         self.kernel = Some((*path).to_owned());
         Ok(())
     }
 
-    fn initrd(&mut self, words: &[&str]) -> Result<(), LoaderError> {
+    fn parse_initrd(&mut self, words: &[&str]) -> Result<(), LoaderError> {
         match words {
-            [path] if is_plain(path) => {
+            [path] if is_literal(path) => {
                 self.initrd = Some((*path).to_owned());
                 Ok(())
             }
-            _ => Err(not_understood(&format!("initrd {}", words.join(" ")))),
+            _ => Err(unsupported_line(&format!("initrd {}", words.join(" ")))),
         }
     }
 }
 
 /// Accepts a one-line `if` that runs only ignored commands, such as `if [ … ]; then insmod x;
 /// insmod y; fi`.
-fn aside(line: &str) -> Result<(), LoaderError> {
+fn check_one_line_if(line: &str) -> Result<(), LoaderError> {
     let parts = line.split(';').skip(1).map(str::trim);
     let parts = parts.map(|part| part.strip_prefix("then ").unwrap_or(part));
     let mut commands = parts.map(|part| part.split(' ').next().unwrap_or_default());
-    let fine = commands.all(|word| word == "fi" || ASIDE.contains(&word));
-    if fine { Ok(()) } else { Err(not_understood(line)) }
+    let all_ignored = commands.all(|word| word == "fi" || IGNORED_COMMANDS.contains(&word));
+    if all_ignored { Ok(()) } else { Err(unsupported_line(line)) }
 }
 
-fn not_understood(line: &str) -> LoaderError {
+fn unsupported_line(line: &str) -> LoaderError {
     LoaderError::UnknownLine { loader: "GRUB", line: line.to_owned() }
 }
 
-fn sets(words: &[&str], variable: &str) -> bool {
-    matches!(words, [word] if word.starts_with(variable) && is_one(word))
+fn is_assignment_to(words: &[&str], variable: &str) -> bool {
+    matches!(words, [word] if word.starts_with(variable) && is_single_command(word))
 }
 
 /// Returns whether a line is a single command, without `;`, `&` or `|`.
-fn is_one(line: &str) -> bool {
+fn is_single_command(line: &str) -> bool {
     !line.contains([';', '&', '|'])
 }
 
 /// Returns whether a line has the form `if [ … ]; then` with no further command.
 fn ends_with_then(line: &str) -> bool {
-    line.strip_suffix("then").and_then(|line| line.trim_end().strip_suffix(';')).is_some_and(is_one)
+    line.strip_suffix("then")
+        .and_then(|line| line.trim_end().strip_suffix(';'))
+        .is_some_and(is_single_command)
 }
 
-fn is_plain(word: &str) -> bool {
-    !word.contains(|letter: char| SPECIAL.contains(letter) || letter.is_control())
+fn is_literal(word: &str) -> bool {
+    !word.contains(|letter: char| METACHARACTERS.contains(letter) || letter.is_control())
 }
 
 #[cfg(test)]
@@ -213,43 +225,45 @@ mod tests {
 \tinitrd\t/initrd.img-6.1.0-56-amd64
 ";
 
-    fn read(entry: &str) -> Result<Start, LoaderError> {
-        start(&entry.lines().map(str::to_owned).collect::<Vec<_>>())
+    fn parse_text(entry: &str) -> Result<GrubBootEntry, LoaderError> {
+        parse(&entry.lines().map(str::to_owned).collect::<Vec<_>>())
     }
 
     #[test]
-    fn an_entry_of_grub_mkconfig_is_read_whole() {
-        let expected = Start {
+    fn entry_generated_by_grub_mkconfig_is_parsed() {
+        let expected = GrubBootEntry {
             kernel: "/vmlinuz-6.1.0-56-amd64".into(),
             initrd: "/initrd.img-6.1.0-56-amd64".into(),
-            options: "BOOT_IMAGE=/vmlinuz-6.1.0-56-amd64 root=UUID=ef-01 ro console=ttyS0,115200"
-                .into(),
-            file_system: "ab-cd".into(),
+            command_line:
+                "BOOT_IMAGE=/vmlinuz-6.1.0-56-amd64 root=UUID=ef-01 ro console=ttyS0,115200".into(),
+            file_system_uuid: "ab-cd".into(),
         };
-        assert_eq!(read(ENTRY).unwrap(), expected);
+        assert_eq!(parse_text(ENTRY).unwrap(), expected);
     }
 
     #[test]
-    fn where_the_initrd_is_left_out_at_first_the_way_with_it_counts() {
+    fn initrd_fallback_branch_is_followed() {
         let (before, loads) = ENTRY.split_once("\techo\t").unwrap();
         let without = "\techo 'without'\n\tlinux /vmlinuz-6.1.0-56-amd64 root=x ro panic=-1\n";
-        let both = format!("{before}{WITH_INITRD}\n\techo\t{loads}else\n{without}fi\ninitrdfail\n");
-        assert_eq!(read(&both).unwrap(), read(ENTRY).unwrap());
-        for (what, by) in [
+        let both = format!(
+            "{before}{INITRD_FALLBACK_CONDITION}\n\techo\t{loads}else\n{without}fi\ninitrdfail\n"
+        );
+        assert_eq!(parse_text(&both).unwrap(), parse_text(ENTRY).unwrap());
+        for (from, to) in [
             ("linux /vmlinuz", "linux /other"),
             ("\nelse\n", "\nelse\ninitrd /other\n"),
             ("initrdfail}", "other}"),
             ("fi\ninitrdfail\n", "fi\ninitrdfail; linux /other\n"),
         ] {
-            let entry = both.replacen(what, by, 1);
-            assert_ne!(entry, both, "{what}");
-            assert!(read(&entry).is_err(), "{entry}");
+            let entry = both.replacen(from, to, 1);
+            assert_ne!(entry, both, "{from}");
+            assert!(parse_text(&entry).is_err(), "{entry}");
         }
     }
 
     #[test]
-    fn what_may_start_something_else_is_refused() {
-        for (what, by) in [
+    fn commands_that_could_change_the_boot_are_rejected() {
+        for (from, to) in [
             ("ro  console", "ro $vt_handoff console"),
             ("ro  console", "ro 'a b' console"),
             ("ro  console", "ro a\\ b console"),
@@ -276,16 +290,16 @@ mod tests {
             ("= xy ]; then\n", "= xy ]; then linux /other\n"),
             ("= xy ]; then\n", "= xy ]; linux /other; then\n"),
         ] {
-            let entry = ENTRY.replacen(what, by, 1);
-            assert_ne!(entry, ENTRY, "{what}");
-            let said = read(&entry).unwrap_err().to_string();
-            assert!(said.starts_with("GRUB's entry has a line"), "{entry}: {said}");
+            let entry = ENTRY.replacen(from, to, 1);
+            assert_ne!(entry, ENTRY, "{from}");
+            let message = parse_text(&entry).unwrap_err().to_string();
+            assert!(message.starts_with("GRUB's entry has a line"), "{entry}: {message}");
         }
         for missing in ["\tlinux\t", "\tinitrd\t", "  search", "else", "root ab-cd", "root --hint"]
         {
             let kept = ENTRY.lines().filter(|line| !line.contains(missing)).collect::<Vec<_>>();
-            let said = read(&kept.join("\n")).unwrap_err().to_string();
-            assert!(said.starts_with("GRUB's entry does not specify"), "{missing}: {said}");
+            let message = parse_text(&kept.join("\n")).unwrap_err().to_string();
+            assert!(message.starts_with("GRUB's entry does not specify"), "{missing}: {message}");
         }
     }
 }

@@ -7,18 +7,18 @@ use std::{fs, io, path::Path};
 use lockkeeper_host::state_file;
 
 const HEADER: &str = "# GRUB Environment Block\n";
-const SIZE: usize = 1024;
+const ENV_BLOCK_SIZE: usize = 1024;
 /// The GRUB variable that selects the entry for the next boot only.
-pub(crate) const ONCE: &str = "next_entry";
+pub(crate) const NEXT_ENTRY: &str = "next_entry";
 /// The GRUB variable that selects the default entry, if the menu uses `GRUB_DEFAULT=saved`.
-pub(crate) const DEFAULT: &str = "saved_entry";
+pub(crate) const SAVED_ENTRY: &str = "saved_entry";
 /// The variable that lockkeeper's GRUB entries set when a slot's kernel or initrd fails its
 /// checksum.
-pub(crate) const DAMAGED: &str = "lockkeeper_damaged";
+pub(crate) const DAMAGED_ENTRY: &str = "lockkeeper_damaged";
 
 /// Returns the value of a GRUB variable; empty if it is unset or the file does not exist.
 pub fn get(file: &Path, name: &str) -> io::Result<String> {
-    Ok(value(&read(file)?, name).to_owned())
+    Ok(lookup(&read(file)?, name).to_owned())
 }
 
 /// Sets GRUB variables durably: replaces the file atomically and reads it back. An empty value
@@ -30,36 +30,38 @@ pub fn get(file: &Path, name: &str) -> io::Result<String> {
 pub fn set(file: &Path, values: &[(&str, &str)]) -> io::Result<()> {
     let mut text = read(file)?;
     for (name, value) in values {
-        text = with(&text, name, value);
+        text = with_variable(&text, name, value);
     }
-    state_file::replace(file, padded(&text)?.as_bytes(), 0o600)?;
+    state_file::replace(file, pad_to_block_size(&text)?.as_bytes(), 0o600)?;
     let written = read(file)?;
-    match values.iter().find(|(name, wanted)| value(&written, name) != *wanted) {
+    match values.iter().find(|(name, wanted)| lookup(&written, name) != *wanted) {
         None => Ok(()),
-        Some((name, _)) => Err(odd(&format!("{name} has a different value after it was written"))),
+        Some((name, _)) => {
+            Err(invalid_data(&format!("{name} has a different value after it was written")))
+        }
     }
 }
 
-fn odd(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
+fn invalid_data(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message.to_owned())
 }
 
 fn read(file: &Path) -> io::Result<String> {
     match fs::read_to_string(file) {
-        Ok(text) if text.len() == SIZE && text.starts_with(HEADER) => Ok(text),
-        Ok(_) => Err(odd("it is not a GRUB environment block")),
+        Ok(text) if text.len() == ENV_BLOCK_SIZE && text.starts_with(HEADER) => Ok(text),
+        Ok(_) => Err(invalid_data("it is not a GRUB environment block")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(HEADER.to_owned()),
         Err(error) => Err(error),
     }
 }
 
 /// Returns the value of a variable in the text of an environment block; empty if it is unset.
-pub(super) fn value<'a>(text: &'a str, name: &str) -> &'a str {
+pub(super) fn lookup<'a>(text: &'a str, name: &str) -> &'a str {
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     pairs.into_iter().find(|(known, _)| *known == name).map_or("", |(_, value)| value)
 }
 
-fn with(text: &str, name: &str, value: &str) -> String {
+fn with_variable(text: &str, name: &str, value: &str) -> String {
     let is_other = |line: &&str| {
         !line.trim_matches('#').is_empty()
             && line.split_once('=').is_none_or(|(known, _)| known != name)
@@ -72,10 +74,12 @@ fn with(text: &str, name: &str, value: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-fn padded(text: &str) -> io::Result<String> {
+fn pad_to_block_size(text: &str) -> io::Result<String> {
     let text = text.trim_end_matches('#');
-    let room = SIZE.checked_sub(text.len()).ok_or_else(|| odd("the environment block is full"))?;
-    Ok(text.to_owned() + &"#".repeat(room))
+    let padding = ENV_BLOCK_SIZE
+        .checked_sub(text.len())
+        .ok_or_else(|| invalid_data("the environment block is full"))?;
+    Ok(text.to_owned() + &"#".repeat(padding))
 }
 
 #[cfg(test)]
@@ -86,23 +90,23 @@ mod tests {
     fn variables_are_set_unset_and_kept_in_a_block_of_1024_bytes() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("grubenv");
-        set(&file, &[(DEFAULT, "1>2")]).unwrap();
-        set(&file, &[(ONCE, "lockkeeper-slot-a")]).unwrap();
-        assert_eq!(fs::read(&file).unwrap().len(), SIZE);
-        assert_eq!(get(&file, ONCE).unwrap(), "lockkeeper-slot-a");
-        set(&file, &[(ONCE, "")]).unwrap();
-        assert_eq!(get(&file, ONCE).unwrap(), "");
-        assert_eq!(get(&file, DEFAULT).unwrap(), "1>2");
+        set(&file, &[(SAVED_ENTRY, "1>2")]).unwrap();
+        set(&file, &[(NEXT_ENTRY, "lockkeeper-slot-a")]).unwrap();
+        assert_eq!(fs::read(&file).unwrap().len(), ENV_BLOCK_SIZE);
+        assert_eq!(get(&file, NEXT_ENTRY).unwrap(), "lockkeeper-slot-a");
+        set(&file, &[(NEXT_ENTRY, "")]).unwrap();
+        assert_eq!(get(&file, NEXT_ENTRY).unwrap(), "");
+        assert_eq!(get(&file, SAVED_ENTRY).unwrap(), "1>2");
     }
 
     #[test]
-    fn what_grub_wrote_is_understood_and_its_comments_are_kept() {
+    fn comments_and_other_variables_are_preserved() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("grubenv");
         let warning = "# WARNING: Do not edit this file by tools other than grub-editenv!!!\n";
         let text = format!("{HEADER}{warning}next_entry=\nsaved_entry=0\n");
-        fs::write(&file, text.clone() + &"#".repeat(SIZE - text.len())).unwrap();
-        set(&file, &[(DEFAULT, "lockkeeper-slot-b")]).unwrap();
+        fs::write(&file, text.clone() + &"#".repeat(ENV_BLOCK_SIZE - text.len())).unwrap();
+        set(&file, &[(SAVED_ENTRY, "lockkeeper-slot-b")]).unwrap();
         let text = fs::read_to_string(&file).unwrap();
         assert!(
             text.starts_with(&format!("{HEADER}{warning}next_entry=\nsaved_entry=lock")),
@@ -111,15 +115,15 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_none_of_grubs_is_left_alone() {
+    fn invalid_environment_block_is_not_modified() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("grubenv");
-        for text in ["", "x", &"#".repeat(SIZE), &format!("{HEADER}#")] {
+        for text in ["", "x", &"#".repeat(ENV_BLOCK_SIZE), &format!("{HEADER}#")] {
             fs::write(&file, text).unwrap();
-            assert!(set(&file, &[(ONCE, "a")]).is_err(), "{text}");
+            assert!(set(&file, &[(NEXT_ENTRY, "a")]).is_err(), "{text}");
             assert_eq!(fs::read_to_string(&file).unwrap(), text);
         }
         fs::remove_file(&file).unwrap();
-        assert!(set(&file, &[(ONCE, &"x".repeat(SIZE))]).is_err());
+        assert!(set(&file, &[(NEXT_ENTRY, &"x".repeat(ENV_BLOCK_SIZE))]).is_err());
     }
 }

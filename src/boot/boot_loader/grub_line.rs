@@ -3,51 +3,51 @@
 
 /// One word of a GRUB script line, with its quotes removed.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Word {
+pub(super) struct GrubToken {
     pub text: String,
     quoted: bool,
 }
 
-impl Word {
+impl GrubToken {
     /// Returns whether this token is exactly `text` and unquoted, as a keyword or operator must be.
-    pub fn is(&self, text: &str) -> bool {
+    pub fn is_keyword(&self, text: &str) -> bool {
         !self.quoted && self.text == text
     }
 }
 
 /// Splits a line into tokens and drops its comment; a semicolon is a separate token. Returns `None`
 /// for an unterminated quote or escape.
-pub(super) fn words(line: &str) -> Option<Vec<Word>> {
+pub(super) fn tokenize(line: &str) -> Option<Vec<GrubToken>> {
     let mut words = Vec::new();
-    let mut word: Option<Word> = None;
+    let mut word: Option<GrubToken> = None;
     let mut quote = None;
-    let mut letters = line.chars();
-    while let Some(letter) = letters.next() {
-        if quote == Some(letter) {
+    let mut chars = line.chars();
+    while let Some(ch) = chars.next() {
+        if quote == Some(ch) {
             quote = None;
             continue;
         }
-        let escapes = letter == '\\' && quote != Some('\'');
-        let ends = quote.is_none() && (letter.is_whitespace() || letter == ';');
+        let escapes = ch == '\\' && quote != Some('\'');
+        let ends = quote.is_none() && (ch.is_whitespace() || ch == ';');
         if ends {
             words.extend(word.take());
-            if letter == ';' {
-                words.push(Word { text: ";".to_owned(), quoted: false });
+            if ch == ';' {
+                words.push(GrubToken { text: ";".to_owned(), quoted: false });
             }
             continue;
         }
-        if quote.is_none() && letter == '#' && word.is_none() {
+        if quote.is_none() && ch == '#' && word.is_none() {
             break;
         }
-        let word = word.get_or_insert_with(|| Word { text: String::new(), quoted: false });
-        if quote.is_none() && matches!(letter, '\'' | '"') {
-            quote = Some(letter);
+        let word = word.get_or_insert_with(|| GrubToken { text: String::new(), quoted: false });
+        if quote.is_none() && matches!(ch, '\'' | '"') {
+            quote = Some(ch);
             word.quoted = true;
         } else if escapes {
             word.quoted = true;
-            word.text.push(letters.next()?);
+            word.text.push(chars.next()?);
         } else {
-            word.text.push(letter);
+            word.text.push(ch);
         }
     }
     words.extend(word);
@@ -55,14 +55,14 @@ pub(super) fn words(line: &str) -> Option<Vec<Word>> {
 }
 
 /// Returns how many `if` blocks a line opens and how many it closes.
-pub(super) fn conditions(words: &[Word]) -> (u32, u32) {
+pub(super) fn count_if_blocks(words: &[GrubToken]) -> (u32, u32) {
     let (mut opened, mut closed) = (0, 0);
-    let mut begins = true;
+    let mut at_command_start = true;
     for word in words {
-        let is = |text| word.is(text);
-        opened += u32::from(begins && is("if"));
-        closed += u32::from(begins && is("fi"));
-        begins = is(";") || begins && ["then", "else"].into_iter().any(is);
+        let is = |text| word.is_keyword(text);
+        opened += u32::from(at_command_start && is("if"));
+        closed += u32::from(at_command_start && is("fi"));
+        at_command_start = is(";") || at_command_start && ["then", "else"].into_iter().any(is);
     }
     (opened, closed)
 }
@@ -72,11 +72,11 @@ mod tests {
     use super::*;
 
     fn texts(line: &str) -> Option<Vec<String>> {
-        Some(words(line)?.into_iter().map(|word| word.text).collect())
+        Some(tokenize(line)?.into_iter().map(|word| word.text).collect())
     }
 
     #[test]
-    fn quotes_hold_words_together_and_comments_are_left_out() {
+    fn quotes_group_words_and_comments_are_dropped() {
         for (line, expected) in [
             ("", Some(&[][..])),
             ("  # it's one", Some(&[])),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_open_and_close_conditions() {
+    fn if_and_fi_count_only_in_command_position() {
         for (line, expected) in [
             ("if [ -n \"${have_grubenv}\" ]; then if [ -n \"${partuuid}\" ]; then", (2, 0)),
             ("fi; fi", (0, 2)),
@@ -105,7 +105,7 @@ mod tests {
             ("echo if fi; echo 'x; fi'", (0, 0)),
             ("'if'; \"fi\"", (0, 0)),
         ] {
-            assert_eq!(conditions(&words(line).unwrap()), expected, "{line}");
+            assert_eq!(count_if_blocks(&tokenize(line).unwrap()), expected, "{line}");
         }
     }
 }

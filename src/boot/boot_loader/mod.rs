@@ -10,48 +10,48 @@ use lockkeeper_host::{layout::Layout, mounts, trust::trusted_file};
 
 pub use self::error::LoaderError;
 use self::{
-    choices::Choices,
-    systemd_boot::Said,
-    variables::{VENDOR, decoded},
+    boot_variables::BootVariableStore,
+    efi_variables::{LOADER_VENDOR_GUID, decode_efi_string},
+    systemd_boot::SystemdBootSettings,
 };
 
-pub mod choices;
+pub mod boot_variables;
+mod efi_variables;
 mod error;
 mod grub;
 mod grub_entry;
 pub(crate) mod grub_env;
 mod grub_line;
 mod systemd_boot;
-mod variables;
 
 /// The possible mount points of the EFI system partition or the boot loader's partition.
-const PARTITIONS: [&str; 3] = ["efi", "boot", "boot/efi"];
+const BOOT_MOUNT_POINTS: [&str; 3] = ["efi", "boot", "boot/efi"];
 /// The mount point of efivarfs.
-const VARIABLES: &str = "sys/firmware/efi/efivars";
+const EFIVARS_DIR: &str = "sys/firmware/efi/efivars";
 /// The vendor GUID of the global UEFI variables, such as `BootNext` and `SecureBoot`.
-const FIRMWARE: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
+const EFI_GLOBAL_GUID: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 
 /// The sysctl that identifies the boot loader that started the kernel (x86 only). The low four bits
 /// are the loader's version.
-pub(crate) const LOADER_TYPE: &str = "proc/sys/kernel/bootloader_type";
-const SYSLINUX: u32 = 3;
+pub(crate) const LOADER_TYPE_SYSCTL: &str = "proc/sys/kernel/bootloader_type";
+const LOADER_TYPE_SYSLINUX: u32 = 3;
 
 /// The kernel, initrd and command line that the boot loader would start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Start {
+pub struct KernelBootSpec {
     pub kernel: PathBuf,
     pub initrd: PathBuf,
-    pub options: String,
+    pub command_line: String,
 }
 
 /// Returns the kernel, initrd and command line of the next boot. Fails if users other than root can
 /// modify the kernel or initrd.
-pub fn next_start(layout: &Layout) -> Result<Start, LoaderError> {
-    match variable(layout, "LoaderInfo") {
-        Some(loader) if loader.starts_with("systemd-boot") => start_of_systemd_boot(layout),
+pub fn next_boot_spec(layout: &Layout) -> Result<KernelBootSpec, LoaderError> {
+    match read_loader_variable(layout, "LoaderInfo") {
+        Some(loader) if loader.starts_with("systemd-boot") => systemd_boot_spec(layout),
         Some(loader) if !loader.starts_with("GRUB") => Err(LoaderError::UnknownLoader(loader)),
         None if !looks_like_grub(layout) => Err(LoaderError::NotGrub),
-        _ => start_of_grub(layout),
+        _ => grub_boot_spec(layout),
     }
 }
 
@@ -59,62 +59,76 @@ pub fn next_start(layout: &Layout) -> Result<Start, LoaderError> {
 /// command line. SYSLINUX does so too, but has its own loader type (the kernel's
 /// `Documentation/arch/x86/boot.rst`).
 fn looks_like_grub(layout: &Layout) -> bool {
-    let read = |path: &str| fs::read_to_string(layout.at(path)).unwrap_or_default();
-    let kind = read(LOADER_TYPE).trim().parse::<u32>().ok();
-    read("proc/cmdline").starts_with("BOOT_IMAGE=") && kind.is_none_or(|kind| kind >> 4 != SYSLINUX)
+    let read = |path: &str| fs::read_to_string(layout.system_path(path)).unwrap_or_default();
+    let kind = read(LOADER_TYPE_SYSCTL).trim().parse::<u32>().ok();
+    read("proc/cmdline").starts_with("BOOT_IMAGE=")
+        && kind.is_none_or(|kind| kind >> 4 != LOADER_TYPE_SYSLINUX)
 }
 
-fn start_of_grub(layout: &Layout) -> Result<Start, LoaderError> {
-    if layout.at("boot/grub/custom.cfg").exists() {
+fn grub_boot_spec(layout: &Layout) -> Result<KernelBootSpec, LoaderError> {
+    if layout.system_path("boot/grub/custom.cfg").exists() {
         return Err(LoaderError::GrubCustomMenu);
     }
-    let (menu, variables) = grub_files(layout).ok_or(LoaderError::GrubMenuUnreadable)?;
-    let grub_entry::Start { kernel, initrd, options, file_system } =
-        grub::start(&menu, &variables)?;
-    let on = ("ID_FS_UUID", &*file_system);
-    let file = |named: &str| locate(layout, Path::new("/boot"), on, named);
-    Ok(Start { kernel: file(&kernel)?, initrd: file(&initrd)?, options })
+    let (menu, variables) = read_grub_files(layout).ok_or(LoaderError::GrubMenuUnreadable)?;
+    let grub_entry::GrubBootEntry {
+        kernel,
+        initrd,
+        command_line: options,
+        file_system_uuid: file_system,
+    } = grub::next_boot_entry(&menu, &variables)?;
+    let file_system_property = ("ID_FS_UUID", &*file_system);
+    let file = |loader_path: &str| {
+        resolve_loader_path(layout, Path::new("/boot"), file_system_property, loader_path)
+    };
+    Ok(KernelBootSpec { kernel: file(&kernel)?, initrd: file(&initrd)?, command_line: options })
 }
 
-fn start_of_systemd_boot(layout: &Layout) -> Result<Start, LoaderError> {
-    let partition = variable(layout, "LoaderDevicePartUUID");
+fn systemd_boot_spec(layout: &Layout) -> Result<KernelBootSpec, LoaderError> {
+    let partition = read_loader_variable(layout, "LoaderDevicePartUUID");
     let partition = partition.ok_or(LoaderError::NoPartition)?;
-    let files = place_of_systemd_boot(layout)
-        .and_then(|place| Some((place, systemd_boot_files(layout, place)?)));
-    let (place, (entries, said)) = files.ok_or(LoaderError::EntriesUnreadable)?;
-    let systemd_boot::Start { kernel, initrd, options } = systemd_boot::start(&entries, &said)?;
-    let (partition, place) = (partition.to_lowercase(), Path::new("/").join(place));
-    let on = ("ID_PART_ENTRY_UUID", &*partition);
-    let file = |named: &str| locate(layout, &place, on, named);
-    Ok(Start { kernel: file(&kernel)?, initrd: file(&initrd)?, options })
+    let files = systemd_boot_mount_point(layout)
+        .and_then(|mount_point| Some((mount_point, read_systemd_boot_files(layout, mount_point)?)));
+    let (mount_point, (entries, settings)) = files.ok_or(LoaderError::EntriesUnreadable)?;
+    let systemd_boot::SystemdBootEntry { kernel, initrd, command_line: options } =
+        systemd_boot::next_boot_entry(&entries, &settings)?;
+    let (partition, mount_point) = (partition.to_lowercase(), Path::new("/").join(mount_point));
+    let file_system_property = ("ID_PART_ENTRY_UUID", &*partition);
+    let file = |loader_path: &str| {
+        resolve_loader_path(layout, &mount_point, file_system_property, loader_path)
+    };
+    Ok(KernelBootSpec { kernel: file(&kernel)?, initrd: file(&initrd)?, command_line: options })
 }
 
 /// Translates `loader_path`, a path as the boot loader sees it, into a file below `dir`.
 /// `file_system_property` is a udev property and value that identify the file system from which the
 /// loader reads.
-fn locate(
+fn resolve_loader_path(
     layout: &Layout,
-    folder: &Path,
-    on: (&str, &str),
-    named: &str,
+    dir: &Path,
+    file_system_property: (&str, &str),
+    loader_path: &str,
 ) -> Result<PathBuf, LoaderError> {
-    let other = || LoaderError::Elsewhere { file: named.to_owned(), directory: folder.to_owned() };
-    let mount = |path: &Path| mounts::holding(layout, path).map_err(LoaderError::MountTable);
-    let held = mount(folder)?;
+    let unresolved =
+        || LoaderError::UnresolvedPath { file: loader_path.to_owned(), directory: dir.to_owned() };
+    let mount =
+        |path: &Path| mounts::mount_containing(layout, path).map_err(LoaderError::MountTable);
+    let dir_mount = mount(dir)?;
     let plain = |part: Component<'_>| matches!(part, Component::RootDir | Component::Normal(_));
-    let rest = held.inside(folder).and_then(|inside| {
-        Path::new(named).strip_prefix(inside).ok().filter(|rest| rest.components().all(plain))
+    let rest = dir_mount.path_in_file_system(dir).and_then(|inside| {
+        Path::new(loader_path).strip_prefix(inside).ok().filter(|rest| rest.components().all(plain))
     });
-    let path = folder.join(rest.ok_or_else(other)?);
-    if held.property(layout, on.0).as_deref() != Some(on.1) || mount(&path)? != held {
-        return Err(other());
+    let path = dir.join(rest.ok_or_else(unresolved)?);
+    if dir_mount.udev_property(layout, file_system_property.0).as_deref()
+        != Some(file_system_property.1)
+        || mount(&path)? != dir_mount
+    {
+        return Err(unresolved());
     }
     Ok(trusted_file(layout.root(), &path)?)
 }
 
 /// A pending request to the firmware, which a kexec would skip.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum FirmwareRequest {
     #[error("the firmware has a one-shot boot entry set (BootNext)")]
     BootNext,
@@ -124,24 +138,24 @@ pub enum FirmwareRequest {
 
 /// Returns the request that the firmware is due to handle on the next boot, if any.
 #[must_use]
-pub(crate) fn asked_of_firmware(layout: &Layout) -> Option<FirmwareRequest> {
+pub(crate) fn pending_firmware_request(layout: &Layout) -> Option<FirmwareRequest> {
     let read = |name: &str| {
-        let folder = layout.at(VARIABLES);
-        fs::read(folder.join(format!("{name}-{FIRMWARE}"))).ok()
+        let dir = layout.system_path(EFIVARS_DIR);
+        fs::read(dir.join(format!("{name}-{EFI_GLOBAL_GUID}"))).ok()
     };
     if read("BootNext").is_some() {
         return Some(FirmwareRequest::BootNext);
     }
     // An efivarfs file starts with four bytes of attributes.
-    let wishes = read("OsIndications")?;
-    let any = wishes.get(4..).is_none_or(|bits| bits.iter().any(|bits| *bits != 0));
+    let indications = read("OsIndications")?;
+    let any = indications.get(4..).is_none_or(|bits| bits.iter().any(|bits| *bits != 0));
     any.then_some(FirmwareRequest::OsIndications)
 }
 
 /// Returns whether the machine booted through UEFI rather than BIOS.
 #[must_use]
 pub fn is_uefi(layout: &Layout) -> bool {
-    layout.at("sys/firmware/efi").exists()
+    layout.system_path("sys/firmware/efi").exists()
 }
 
 /// Returns whether Secure Boot is enabled.
@@ -149,33 +163,33 @@ pub fn is_uefi(layout: &Layout) -> bool {
 /// # Errors
 /// If the machine uses UEFI but efivarfs is not mounted.
 pub fn is_secure_boot(layout: &Layout) -> Result<bool, LoaderError> {
-    let folder = layout.at(VARIABLES);
-    let is_read = fs::read_dir(&folder).is_ok_and(|mut all| all.next().is_some());
-    if is_uefi(layout) && !is_read {
+    let dir = layout.system_path(EFIVARS_DIR);
+    let has_variables = fs::read_dir(&dir).is_ok_and(|mut all| all.next().is_some());
+    if is_uefi(layout) && !has_variables {
         return Err(LoaderError::NoEfivars);
     }
     // The value follows four bytes of attributes. Firmware without this variable does not support
     // Secure Boot.
-    let value = fs::read(folder.join(format!("SecureBoot-{FIRMWARE}")));
+    let value = fs::read(dir.join(format!("SecureBoot-{EFI_GLOBAL_GUID}")));
     Ok(value.is_ok_and(|value| value.get(4) != Some(&0)))
 }
 
 /// Returns the variable store of the boot loader that started the system at `root`. `base_system`
 /// is the root directory that contains GRUB's files.
 #[must_use]
-pub fn choices(root: &Path, own: &Path) -> Choices {
-    let loader = variable_below(root, "LoaderInfo");
+pub fn variable_store(root: &Path, base_system: &Path) -> BootVariableStore {
+    let loader = read_loader_variable_at(root, "LoaderInfo");
     if loader.is_some_and(|loader| loader.starts_with("systemd-boot")) {
-        Choices::SystemdBoot(root.join(VARIABLES))
+        BootVariableStore::SystemdBoot(root.join(EFIVARS_DIR))
     } else {
-        Choices::Grub(own.join("boot/grub/grubenv"))
+        BootVariableStore::Grub(base_system.join("boot/grub/grubenv"))
     }
 }
 
 /// Returns the udev device path of systemd-boot's partition, if systemd-boot has reported it.
 #[must_use]
-pub fn partition(layout: &Layout) -> Option<PathBuf> {
-    let id = variable(layout, "LoaderDevicePartUUID")?.to_lowercase();
+pub fn systemd_boot_partition(layout: &Layout) -> Option<PathBuf> {
+    let id = read_loader_variable(layout, "LoaderDevicePartUUID")?.to_lowercase();
     let is_plain = id.chars().all(|letter| letter.is_ascii_hexdigit() || letter == '-');
     is_plain.then(|| Path::new("/dev/disk/by-partuuid").join(id))
 }
@@ -183,79 +197,87 @@ pub fn partition(layout: &Layout) -> Option<PathBuf> {
 /// Returns the file name of the first entry in systemd-boot's menu, which boots if no default is
 /// set.
 #[must_use]
-pub fn first_entry(entries_folder: &Path) -> Option<String> {
-    systemd_boot::first(&entries(entries_folder)?)
+pub fn first_systemd_boot_entry(entries_dir: &Path) -> Option<String> {
+    systemd_boot::first_entry_name(&read_entries(entries_dir)?)
 }
 
 /// Returns the name that the boot loader reported in `LoaderInfo`, unless it is GRUB.
 #[must_use]
-pub fn other_than_grub(layout: &Layout) -> Option<String> {
-    variable(layout, "LoaderInfo").filter(|loader| !loader.starts_with("GRUB"))
+pub fn non_grub_loader(layout: &Layout) -> Option<String> {
+    read_loader_variable(layout, "LoaderInfo").filter(|loader| !loader.starts_with("GRUB"))
 }
 
 /// Returns the release of the kernel that the next boot will start, if it can be determined.
 /// Supports systemd-boot with plain entries, and GRUB with a menu generated by `grub-mkconfig`.
 #[must_use]
 pub fn next_kernel(layout: &Layout) -> Option<String> {
-    match variable(layout, "LoaderInfo") {
-        Some(loader) if loader.starts_with("systemd-boot") => of_systemd_boot(layout),
+    match read_loader_variable(layout, "LoaderInfo") {
+        Some(loader) if loader.starts_with("systemd-boot") => next_systemd_boot_kernel(layout),
         Some(loader) if !loader.starts_with("GRUB") => None,
-        _ => of_grub(layout),
+        _ => next_grub_kernel(layout),
     }
 }
 
-fn of_grub(layout: &Layout) -> Option<String> {
-    let (menu, variables) = grub_files(layout)?;
-    let path = grub::kernel(&menu, &variables)?;
+fn next_grub_kernel(layout: &Layout) -> Option<String> {
+    let (menu, variables) = read_grub_files(layout)?;
+    let path = grub::next_kernel_path(&menu, &variables)?;
     path.rsplit('/').next()?.strip_prefix("vmlinuz-").map(str::to_owned)
 }
 
 /// Reads GRUB's menu and environment block.
-fn grub_files(layout: &Layout) -> Option<(String, String)> {
+fn read_grub_files(layout: &Layout) -> Option<(String, String)> {
     // A `loader` directory (Boot Loader Specification) suggests that another boot loader may be in
     // use.
-    if PARTITIONS.iter().any(|place| layout.at(place).join("loader").exists()) {
+    if BOOT_MOUNT_POINTS
+        .iter()
+        .any(|mount_point| layout.system_path(mount_point).join("loader").exists())
+    {
         return None;
     }
-    let read = |path: &str| fs::read_to_string(layout.at(path));
+    let read = |path: &str| fs::read_to_string(layout.system_path(path));
     let menu = read("boot/grub/grub.cfg").ok()?;
     // GRUB's environment block is optional.
     let variables = read("boot/grub/grubenv").unwrap_or_default();
     Some((menu, variables))
 }
 
-fn of_systemd_boot(layout: &Layout) -> Option<String> {
-    let (entries, said) = systemd_boot_files(layout, place_of_systemd_boot(layout)?)?;
-    systemd_boot::kernel(&entries, &said)
+fn next_systemd_boot_kernel(layout: &Layout) -> Option<String> {
+    let (entries, settings) = read_systemd_boot_files(layout, systemd_boot_mount_point(layout)?)?;
+    systemd_boot::next_kernel_release(&entries, &settings)
 }
 
 /// Returns the mount point of systemd-boot's partition. Returns `None` if there are entries in
 /// several places or unified kernel images, because the files read here then do not determine the
 /// menu order.
-fn place_of_systemd_boot(layout: &Layout) -> Option<&'static str> {
-    let has_entries = |place: &&str| layout.at(place).join("loader/entries").exists();
-    let mut places = PARTITIONS.into_iter().filter(has_entries);
-    let place = places.next().filter(|_| places.next().is_none())?;
-    let mut images = fs::read_dir(layout.at(place).join("EFI/Linux")).into_iter().flatten();
-    images.next().is_none().then_some(place)
+fn systemd_boot_mount_point(layout: &Layout) -> Option<&'static str> {
+    let has_entries =
+        |mount_point: &&str| layout.system_path(mount_point).join("loader/entries").exists();
+    let mut mount_points = BOOT_MOUNT_POINTS.into_iter().filter(has_entries);
+    let mount_point = mount_points.next().filter(|_| mount_points.next().is_none())?;
+    let mut images =
+        fs::read_dir(layout.system_path(mount_point).join("EFI/Linux")).into_iter().flatten();
+    images.next().is_none().then_some(mount_point)
 }
 
 /// Reads systemd-boot's entries as (file name, contents), and the settings that select among them.
-fn systemd_boot_files(layout: &Layout, place: &str) -> Option<(Vec<(String, String)>, Said)> {
-    let folder = layout.at(place);
-    let said = Said {
-        config: fs::read_to_string(folder.join("loader/loader.conf")).unwrap_or_default(),
-        once: variable(layout, "LoaderEntryOneShot"),
-        default: variable(layout, "LoaderEntryDefault"),
-        last: variable(layout, "LoaderEntryLastBooted"),
+fn read_systemd_boot_files(
+    layout: &Layout,
+    mount_point: &str,
+) -> Option<(Vec<(String, String)>, SystemdBootSettings)> {
+    let dir = layout.system_path(mount_point);
+    let settings = SystemdBootSettings {
+        config: fs::read_to_string(dir.join("loader/loader.conf")).unwrap_or_default(),
+        one_shot: read_loader_variable(layout, "LoaderEntryOneShot"),
+        default: read_loader_variable(layout, "LoaderEntryDefault"),
+        last_booted: read_loader_variable(layout, "LoaderEntryLastBooted"),
     };
-    Some((entries(&folder.join("loader/entries"))?, said))
+    Some((read_entries(&dir.join("loader/entries"))?, settings))
 }
 
 /// Reads all boot entries in `dir` as (file name, contents); `None` if any is unreadable.
-fn entries(folder: &Path) -> Option<Vec<(String, String)>> {
+fn read_entries(dir: &Path) -> Option<Vec<(String, String)>> {
     let mut all = Vec::new();
-    for entry in fs::read_dir(folder).ok()? {
+    for entry in fs::read_dir(dir).ok()? {
         let entry = entry.ok()?;
         let name = entry.file_name().into_string().ok()?;
         // The Boot Loader Specification requires a lower-case `.conf` suffix.
@@ -267,12 +289,14 @@ fn entries(folder: &Path) -> Option<Vec<(String, String)>> {
 }
 
 /// Reads an EFI variable of the Boot Loader Interface.
-fn variable(layout: &Layout, name: &str) -> Option<String> {
-    variable_below(layout.root(), name)
+fn read_loader_variable(layout: &Layout, name: &str) -> Option<String> {
+    read_loader_variable_at(layout.root(), name)
 }
 
-fn variable_below(root: &Path, name: &str) -> Option<String> {
-    decoded(&fs::read(root.join(VARIABLES).join(format!("{name}-{VENDOR}"))).ok()?)
+fn read_loader_variable_at(root: &Path, name: &str) -> Option<String> {
+    decode_efi_string(
+        &fs::read(root.join(EFIVARS_DIR).join(format!("{name}-{LOADER_VENDOR_GUID}"))).ok()?,
+    )
 }
 
 #[cfg(test)]
@@ -282,9 +306,9 @@ mod tests {
     use super::*;
 
     /// A fake root file system in a temporary directory.
-    struct System(tempfile::TempDir);
+    struct FakeBootRoot(tempfile::TempDir);
 
-    impl System {
+    impl FakeBootRoot {
         fn new() -> (Self, Layout) {
             let dir = tempfile::tempdir().unwrap();
             let layout = Layout::rooted(dir.path(), dir.path(), &dir.path().join("apt.conf"));
@@ -298,10 +322,10 @@ mod tests {
             fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
         }
 
-        fn set(&self, name: &str, text: &str) {
+        fn set_efi_variable(&self, name: &str, text: &str) {
             let units = text.encode_utf16().chain([0]).flat_map(u16::to_le_bytes);
             let bytes: Vec<u8> = [6, 0, 0, 0].into_iter().chain(units).collect();
-            self.write(&format!("sys/firmware/efi/efivars/{name}-{VENDOR}"), &bytes);
+            self.write(&format!("sys/firmware/efi/efivars/{name}-{LOADER_VENDOR_GUID}"), &bytes);
         }
 
         fn path(&self, path: &str) -> PathBuf {
@@ -312,22 +336,22 @@ mod tests {
     const MENU: &str = "set default=\"0\"\nmenuentry 'Debian' {\n\
                         \tsearch --fs-uuid --set=root ab-cd\n\
                         \tlinux /@/boot/vmlinuz-6.1 root=x ro\n\tinitrd /@/boot/initrd.img-6.1\n}\n";
-    const TABLE: &str = "30 1 0:39 /@ / rw - btrfs /dev/sda2 rw\n";
+    const MOUNTINFO: &str = "30 1 0:39 /@ / rw - btrfs /dev/sda2 rw\n";
 
     #[test]
-    fn grubs_files_are_found_where_their_file_system_is_mounted() {
-        let (system, layout) = System::new();
-        let why = || next_start(&layout).unwrap_err().to_string();
-        for (started, kind) in [("initrd=x root=x", "33"), ("BOOT_IMAGE=/vmlinuz root=x", "50")] {
-            system.write("proc/cmdline", started.as_bytes());
-            system.write(LOADER_TYPE, kind.as_bytes());
+    fn grub_paths_are_resolved_through_the_mount_table() {
+        let (system, layout) = FakeBootRoot::new();
+        let why = || next_boot_spec(&layout).unwrap_err().to_string();
+        for (cmdline, kind) in [("initrd=x root=x", "33"), ("BOOT_IMAGE=/vmlinuz root=x", "50")] {
+            system.write("proc/cmdline", cmdline.as_bytes());
+            system.write(LOADER_TYPE_SYSCTL, kind.as_bytes());
             assert_eq!(why(), "the running kernel was not started by GRUB");
         }
-        system.write(LOADER_TYPE, b"114\n");
+        system.write(LOADER_TYPE_SYSCTL, b"114\n");
         assert!(why().contains("cannot be read"));
         system.write("boot/grub/grub.cfg", MENU.as_bytes());
         assert!(why().contains("mount table"));
-        system.write("proc/self/mountinfo", TABLE.as_bytes());
+        system.write("proc/self/mountinfo", MOUNTINFO.as_bytes());
         system.write("sys/class/block/sda2/dev", b"8:2\n");
         assert!(why().ends_with("is in /boot"));
         system.write("run/udev/data/b8:2", b"E:ID_FS_UUID=ab-cd\n");
@@ -335,18 +359,18 @@ mod tests {
         for file in ["boot/vmlinuz-6.1", "boot/initrd.img-6.1"] {
             system.write(file, b"");
         }
-        let start = Start {
+        let start = KernelBootSpec {
             kernel: system.path("boot/vmlinuz-6.1"),
             initrd: system.path("boot/initrd.img-6.1"),
-            options: "BOOT_IMAGE=/@/boot/vmlinuz-6.1 root=x ro".to_owned(),
+            command_line: "BOOT_IMAGE=/@/boot/vmlinuz-6.1 root=x ro".to_owned(),
         };
-        assert_eq!(next_start(&layout).unwrap(), start);
+        assert_eq!(next_boot_spec(&layout).unwrap(), start);
         // Three mismatches: a file system mounted over `/boot`, another subvolume, and another
         // disk.
-        let over = format!("{TABLE}31 30 8:1 / /boot rw - ext4 /dev/sda1 rw\n");
+        let over = format!("{MOUNTINFO}31 30 8:1 / /boot rw - ext4 /dev/sda1 rw\n");
         for (path, content) in [
             ("proc/self/mountinfo", &*over),
-            ("proc/self/mountinfo", &TABLE.replace("/@ /", "/.lockkeeper/x/aside /")),
+            ("proc/self/mountinfo", &MOUNTINFO.replace("/@ /", "/.lockkeeper/x/aside /")),
             ("run/udev/data/b8:2", "E:ID_FS_UUID=ef-01\n"),
         ] {
             let before = fs::read(system.path(path)).unwrap();
@@ -357,7 +381,7 @@ mod tests {
         system.write("boot/grub/grub.cfg", MENU.replace("/boot/vm", "/boot/../boot/vm").as_bytes());
         assert!(why().ends_with("is in /boot"));
         system.write("boot/grub/grub.cfg", MENU.as_bytes());
-        assert_eq!(next_start(&layout).unwrap(), start);
+        assert_eq!(next_boot_spec(&layout).unwrap(), start);
         let writable = fs::Permissions::from_mode(0o666);
         fs::set_permissions(system.path("boot/initrd.img-6.1"), writable).unwrap();
         assert!(why().contains("can be written by others"));
@@ -366,12 +390,12 @@ mod tests {
     }
 
     #[test]
-    fn systemd_boots_files_are_found_on_its_own_partition() {
-        let (system, layout) = System::new();
-        let why = || next_start(&layout).unwrap_err().to_string();
-        system.set("LoaderInfo", "systemd-boot 257.9-1");
+    fn systemd_boot_paths_are_resolved_on_its_partition() {
+        let (system, layout) = FakeBootRoot::new();
+        let why = || next_boot_spec(&layout).unwrap_err().to_string();
+        system.set_efi_variable("LoaderInfo", "systemd-boot 257.9-1");
         assert!(why().contains("which partition"));
-        system.set("LoaderDevicePartUUID", "AB-CD");
+        system.set_efi_variable("LoaderDevicePartUUID", "AB-CD");
         assert!(why().contains("cannot be read"));
         let entry = "linux /token/6.1/linux\ninitrd /token/6.1/initrd\noptions root=x ro\n";
         system.write("efi/loader/entries/token-6.1.conf", entry.as_bytes());
@@ -383,52 +407,52 @@ mod tests {
         }
         assert!(why().ends_with("is in /efi"));
         system.write("run/udev/data/b8:1", b"E:ID_PART_ENTRY_UUID=ab-cd\n");
-        let start = Start {
+        let start = KernelBootSpec {
             kernel: system.path("efi/token/6.1/linux"),
             initrd: system.path("efi/token/6.1/initrd"),
-            options: "root=x ro".to_owned(),
+            command_line: "root=x ro".to_owned(),
         };
-        assert_eq!(next_start(&layout).unwrap(), start);
-        system.set("LoaderInfo", "rEFInd");
+        assert_eq!(next_boot_spec(&layout).unwrap(), start);
+        system.set_efi_variable("LoaderInfo", "rEFInd");
         assert_eq!(why(), "the boot loader rEFInd is not supported");
     }
 
     #[test]
-    fn what_the_firmware_is_asked_for_is_seen() {
-        let (system, layout) = System::new();
-        let path = |name: &str| format!("sys/firmware/efi/efivars/{name}-{FIRMWARE}");
-        assert!(asked_of_firmware(&layout).is_none());
+    fn pending_firmware_requests_are_detected() {
+        let (system, layout) = FakeBootRoot::new();
+        let path = |name: &str| format!("sys/firmware/efi/efivars/{name}-{EFI_GLOBAL_GUID}");
+        assert!(pending_firmware_request(&layout).is_none());
         system.write(&path("OsIndications"), &[7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-        assert!(asked_of_firmware(&layout).is_none());
+        assert!(pending_firmware_request(&layout).is_none());
         system.write(&path("OsIndications"), &[7, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);
-        assert!(asked_of_firmware(&layout).unwrap().to_string().contains("OsIndications"));
+        assert!(pending_firmware_request(&layout).unwrap().to_string().contains("OsIndications"));
         system.write(&path("BootNext"), &[7, 0, 0, 0, 1, 0]);
-        assert!(asked_of_firmware(&layout).unwrap().to_string().contains("BootNext"));
+        assert!(pending_firmware_request(&layout).unwrap().to_string().contains("BootNext"));
     }
 
     #[test]
-    fn secure_boot_is_off_only_where_the_firmware_can_say_so() {
-        let (system, layout) = System::new();
+    fn secure_boot_state_requires_efivarfs_on_uefi() {
+        let (system, layout) = FakeBootRoot::new();
         assert_eq!((is_uefi(&layout), is_secure_boot(&layout).unwrap()), (false, false));
         fs::create_dir_all(system.path("sys/firmware/efi/efivars")).unwrap();
         assert!(
             is_uefi(&layout)
                 && is_secure_boot(&layout).unwrap_err().to_string().contains("not mounted")
         );
-        system.set("LoaderInfo", "GRUB 2.12");
-        assert_eq!((other_than_grub(&layout), is_secure_boot(&layout).unwrap()), (None, false));
+        system.set_efi_variable("LoaderInfo", "GRUB 2.12");
+        assert_eq!((non_grub_loader(&layout), is_secure_boot(&layout).unwrap()), (None, false));
         for (value, expected) in [(0, false), (1, true)] {
-            let path = format!("sys/firmware/efi/efivars/SecureBoot-{FIRMWARE}");
+            let path = format!("sys/firmware/efi/efivars/SecureBoot-{EFI_GLOBAL_GUID}");
             system.write(&path, &[6, 0, 0, 0, value]);
             assert_eq!(is_secure_boot(&layout).unwrap(), expected);
         }
     }
 
     #[test]
-    fn the_loader_that_has_started_this_boot_is_asked() {
-        let (system, layout) = System::new();
+    fn next_kernel_comes_from_the_loader_that_started_this_boot() {
+        let (system, layout) = FakeBootRoot::new();
         let write = |path: &str, content: &[u8]| system.write(path, content);
-        let set = |name: &str, text: &str| system.set(name, text);
+        let set = |name: &str, text: &str| system.set_efi_variable(name, text);
         assert_eq!(next_kernel(&layout), None);
         let menu =
             "set default=\"0\"\nmenuentry 'Debian' {\n\tlinux /vmlinuz-6.1.0-1-amd64 ro\n}\n";
@@ -438,9 +462,9 @@ mod tests {
         write("boot/efi/loader/entries/token-6.1.0-2.conf", entry("6.1.0-2").as_bytes());
         write("boot/efi/loader/entries/token-6.1.0-3.conf", entry("6.1.0-3").as_bytes());
         assert_eq!(next_kernel(&layout), None, "the active boot loader is ambiguous");
-        assert_eq!(other_than_grub(&layout), None);
+        assert_eq!(non_grub_loader(&layout), None);
         set("LoaderInfo", "systemd-boot 252.39-1~deb12u1");
-        assert!(other_than_grub(&layout).is_some());
+        assert!(non_grub_loader(&layout).is_some());
         assert_eq!(next_kernel(&layout).as_deref(), Some("6.1.0-3"));
         set("LoaderEntryOneShot", "token-6.1.0-2.conf");
         assert_eq!(next_kernel(&layout).as_deref(), Some("6.1.0-2"));

@@ -9,47 +9,53 @@ use super::error::LoaderError;
 
 /// The settings outside the entry files that determine which entry systemd-boot selects.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct SystemdBootSettings {
     /// The contents of `loader.conf`.
     pub config: String,
     /// The EFI variable `LoaderEntryOneShot`: the entry for the next boot only.
-    pub once: Option<String>,
+    pub one_shot: Option<String>,
     /// The EFI variable `LoaderEntryDefault`, which overrides the default in `loader.conf`.
     pub default: Option<String>,
     /// The EFI variable `LoaderEntryLastBooted`, used when the default is `@saved`.
-    pub last: Option<String>,
+    pub last_booted: Option<String>,
 }
 
 /// The kernel, initrd and command line of a systemd-boot entry. Paths are relative to the root of
 /// the entry's partition.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Start {
+pub(super) struct SystemdBootEntry {
     pub kernel: String,
     pub initrd: String,
-    pub options: String,
+    pub command_line: String,
 }
 
 /// Entry fields that serve only for display or menu order.
-const ASIDE: [&str; 5] = ["title", "version", "machine-id", "sort-key", "architecture"];
+const IGNORED_FIELDS: [&str; 5] = ["title", "version", "machine-id", "sort-key", "architecture"];
 
 /// Returns the release of the kernel that systemd-boot starts on an unattended boot. `files` holds
 /// the entries as (file name, contents).
-pub(super) fn kernel(files: &[(String, String)], said: &Said) -> Option<String> {
-    let chosen = chosen(files, said)?;
+pub(super) fn next_kernel_release(
+    files: &[(String, String)],
+    settings: &SystemdBootSettings,
+) -> Option<String> {
+    let chosen = selected_entry(files, settings)?;
     let release = chosen.field("version");
     // Trust the `version` field only if the kernel is in the directory that kernel-install uses for
     // that version.
-    let place = chosen.field("linux").split('/').any(|part| part == release);
-    (place && !release.is_empty()).then(|| release.to_owned())
+    let path_matches = chosen.field("linux").split('/').any(|part| part == release);
+    (path_matches && !release.is_empty()).then(|| release.to_owned())
 }
 
 /// Returns the kernel, initrd and command line that systemd-boot starts on an unattended boot, if
 /// every field of the entry is understood.
-pub(super) fn start(files: &[(String, String)], said: &Said) -> Result<Start, LoaderError> {
-    if said.once.is_some() {
+pub(super) fn next_boot_entry(
+    files: &[(String, String)],
+    settings: &SystemdBootSettings,
+) -> Result<SystemdBootEntry, LoaderError> {
+    if settings.one_shot.is_some() {
         return Err(LoaderError::SystemdBootOneShot);
     }
-    let chosen = chosen(files, said);
+    let chosen = selected_entry(files, settings);
     let chosen = chosen.ok_or(LoaderError::UnknownDefault { loader: "systemd-boot" })?;
     let (mut kernels, mut initrds, mut options) = (Vec::new(), Vec::new(), Vec::new());
     for line in chosen.text.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -57,7 +63,7 @@ pub(super) fn start(files: &[(String, String)], said: &Said) -> Result<Start, Lo
             Some(("linux", value)) => kernels.push(value),
             Some(("initrd", value)) => initrds.push(value),
             Some(("options", value)) => options.push(value),
-            Some((name, _)) if ASIDE.contains(&name) || name.starts_with('#') => {}
+            Some((name, _)) if IGNORED_FIELDS.contains(&name) || name.starts_with('#') => {}
             _ => {
                 return Err(LoaderError::UnknownLine {
                     loader: "systemd-boot",
@@ -67,39 +73,42 @@ pub(super) fn start(files: &[(String, String)], said: &Said) -> Result<Start, Lo
         }
     }
     match (&kernels[..], &initrds[..]) {
-        ([kernel], [initrd]) => Ok(Start {
+        ([kernel], [initrd]) => Ok(SystemdBootEntry {
             kernel: (*kernel).to_owned(),
             initrd: (*initrd).to_owned(),
-            options: options.join(" "),
+            command_line: options.join(" "),
         }),
         _ => Err(LoaderError::NotOneKernel),
     }
 }
 
 /// Returns the file name of the first entry in systemd-boot's menu.
-pub(super) fn first(files: &[(String, String)]) -> Option<String> {
-    let entries = files.iter().map(|(name, text)| Entry { name, text });
-    entries.min_by(Entry::order).map(|entry| entry.name.to_owned())
+pub(super) fn first_entry_name(files: &[(String, String)]) -> Option<String> {
+    let entries = files.iter().map(|(name, text)| BootEntryFile { name, text });
+    entries.min_by(BootEntryFile::cmp_menu_order).map(|entry| entry.name.to_owned())
 }
 
-fn chosen<'a>(files: &'a [(String, String)], said: &Said) -> Option<Entry<'a>> {
+fn selected_entry<'a>(
+    files: &'a [(String, String)],
+    settings: &SystemdBootSettings,
+) -> Option<BootEntryFile<'a>> {
     // Give up on boot counters (`+N` in a file name): they can change the menu order from boot to
     // boot.
     if files.iter().any(|(name, _)| name.contains('+')) {
         return None;
     }
-    let mut entries: Vec<Entry<'_>> =
-        files.iter().map(|(name, text)| Entry { name, text }).collect();
-    entries.sort_by(Entry::order);
-    let pattern = match said.once.as_deref().or(said.default.as_deref()) {
+    let mut entries: Vec<BootEntryFile<'_>> =
+        files.iter().map(|(name, text)| BootEntryFile { name, text }).collect();
+    entries.sort_by(BootEntryFile::cmp_menu_order);
+    let pattern = match settings.one_shot.as_deref().or(settings.default.as_deref()) {
         Some(chosen) => Some(chosen),
-        None => field(&said.config, "default"),
+        None => field(&settings.config, "default"),
     };
     let mut entries = entries.into_iter();
     match pattern {
         None => entries.next(),
         Some("@saved") => {
-            let last = said.last.as_deref()?;
+            let last = settings.last_booted.as_deref()?;
             entries.find(|entry| entry.name == last)
         }
         Some(pattern) if pattern.contains(['?', '[', '@']) => None,
@@ -110,19 +119,19 @@ fn chosen<'a>(files: &'a [(String, String)], said: &Said) -> Option<Entry<'a>> {
     }
 }
 
-struct Entry<'a> {
+struct BootEntryFile<'a> {
     name: &'a str,
     text: &'a str,
 }
 
-impl Entry<'_> {
+impl BootEntryFile<'_> {
     fn field(&self, name: &str) -> &str {
         field(self.text, name).unwrap_or_default()
     }
 
     /// Compares entries in the menu order of the Boot Loader Specification: entries with a sort key
     /// first, by key and machine id, then the newest version first.
-    fn order(&self, other: &Self) -> Ordering {
+    fn cmp_menu_order(&self, other: &Self) -> Ordering {
         let keys = |entry: &Self| {
             let key = entry.field("sort-key").to_owned();
             (key.is_empty(), key, entry.field("machine-id").to_owned())
@@ -173,22 +182,26 @@ mod tests {
         ]
     }
 
-    fn configured(config: &str) -> Said {
-        Said { config: config.to_owned(), ..Said::default() }
+    fn with_loader_conf(config: &str) -> SystemdBootSettings {
+        SystemdBootSettings { config: config.to_owned(), ..SystemdBootSettings::default() }
     }
 
     #[test]
-    fn the_newest_is_started_where_nothing_else_is_said() {
-        assert_eq!(kernel(&entries(), &Said::default()).as_deref(), Some(NEWEST));
+    fn newest_entry_boots_by_default() {
         assert_eq!(
-            kernel(&entries(), &configured("#default x\ntimeout 3\n")).as_deref(),
+            next_kernel_release(&entries(), &SystemdBootSettings::default()).as_deref(),
             Some(NEWEST)
         );
-        assert_eq!(kernel(&[], &Said::default()), None);
+        assert_eq!(
+            next_kernel_release(&entries(), &with_loader_conf("#default x\ntimeout 3\n"))
+                .as_deref(),
+            Some(NEWEST)
+        );
+        assert_eq!(next_kernel_release(&[], &SystemdBootSettings::default()), None);
     }
 
     #[test]
-    fn a_default_is_a_pattern_of_names_and_the_firmware_has_the_last_word() {
+    fn default_is_a_glob_and_efi_variables_override_it() {
         for (config, expected) in [
             ("default *-6.1.0-54-*", Some(EARLIER)),
             ("timeout 3\ndefault 0123456789ABCDEF*", Some(NEWEST)),
@@ -196,46 +209,61 @@ mod tests {
             ("default @saved", None),
             ("default 012345678[89]*", None),
         ] {
-            assert_eq!(kernel(&entries(), &configured(config)).as_deref(), expected, "{config}");
+            assert_eq!(
+                next_kernel_release(&entries(), &with_loader_conf(config)).as_deref(),
+                expected,
+                "{config}"
+            );
         }
         let name = |release: &str| Some(format!("0123456789abcdef0123456789abcdef-{release}.conf"));
-        let said = Said { last: name(OLDEST), ..configured("default @saved") };
-        assert_eq!(kernel(&entries(), &said).as_deref(), Some(OLDEST));
-        let said = Said { default: name(EARLIER), ..said };
-        assert_eq!(kernel(&entries(), &said).as_deref(), Some(EARLIER));
-        let said = Said { once: name(OLDEST), ..said };
-        assert_eq!(kernel(&entries(), &said).as_deref(), Some(OLDEST));
+        let settings =
+            SystemdBootSettings { last_booted: name(OLDEST), ..with_loader_conf("default @saved") };
+        assert_eq!(next_kernel_release(&entries(), &settings).as_deref(), Some(OLDEST));
+        let settings = SystemdBootSettings { default: name(EARLIER), ..settings };
+        assert_eq!(next_kernel_release(&entries(), &settings).as_deref(), Some(EARLIER));
+        let settings = SystemdBootSettings { one_shot: name(OLDEST), ..settings };
+        assert_eq!(next_kernel_release(&entries(), &settings).as_deref(), Some(OLDEST));
     }
 
     #[test]
-    fn all_of_the_chosen_entry_is_read_unless_the_choice_is_for_one_boot() {
-        let folder = format!("/boot/efi/0123456789abcdef0123456789abcdef/{NEWEST}");
-        let read = start(&entries(), &Said::default()).unwrap();
-        assert_eq!(read.kernel, format!("{folder}/linux"));
-        assert_eq!(read.initrd, format!("{folder}/initrd.img-{NEWEST}"));
+    fn selected_entry_is_parsed_fully_unless_it_is_one_shot() {
+        let dir = format!("/boot/efi/0123456789abcdef0123456789abcdef/{NEWEST}");
+        let read = next_boot_entry(&entries(), &SystemdBootSettings::default()).unwrap();
+        assert_eq!(read.kernel, format!("{dir}/linux"));
+        assert_eq!(read.initrd, format!("{dir}/initrd.img-{NEWEST}"));
         let id = "systemd.machine_id=0123456789abcdef0123456789abcdef";
-        assert_eq!(read.options, format!("root=/dev/sda1 ro quiet {id}"));
-        let once = Said { once: Some("x.conf".to_owned()), ..Said::default() };
-        assert!(start(&entries(), &once).unwrap_err().to_string().contains("one-shot entry"));
+        assert_eq!(read.command_line, format!("root=/dev/sda1 ro quiet {id}"));
+        let once = SystemdBootSettings {
+            one_shot: Some("x.conf".to_owned()),
+            ..SystemdBootSettings::default()
+        };
+        assert!(
+            next_boot_entry(&entries(), &once).unwrap_err().to_string().contains("one-shot entry")
+        );
         for more in ["devicetree /x.dtb", "uki /x.efi", "initrd /ucode.img", "linux /x", "profile"]
         {
             let with = |(name, text): (String, String)| (name, format!("{text}\n{more}\n"));
             let files: Vec<(String, String)> = entries().into_iter().map(with).collect();
-            let said = start(&files, &Said::default()).unwrap_err().to_string();
-            assert!(said.starts_with("systemd-boot's entry"), "{more}: {said}");
+            let message =
+                next_boot_entry(&files, &SystemdBootSettings::default()).unwrap_err().to_string();
+            assert!(message.starts_with("systemd-boot's entry"), "{more}: {message}");
         }
     }
 
     #[test]
-    fn what_is_not_understood_is_not_guessed() {
+    fn boot_counters_and_unexpected_kernel_paths_yield_no_kernel() {
         let mut counted = entries();
         counted[0].0 = "x+3.conf".to_owned();
-        assert_eq!(kernel(&counted, &Said::default()), None);
+        assert_eq!(next_kernel_release(&counted, &SystemdBootSettings::default()), None);
         let mut moved = entries();
         moved[1].1 = moved[1].1.replace("cloud-amd64/linux", "other/linux");
-        assert_eq!(kernel(&moved, &Said::default()), None);
+        assert_eq!(next_kernel_release(&moved, &SystemdBootSettings::default()), None);
         let mut first = entries();
         first[2].1 = first[2].1.replace("sort-key   debian", "sort-key   arch");
-        assert_eq!(kernel(&first, &Said::default()).as_deref(), Some(EARLIER), "the sort key outranks the version");
+        assert_eq!(
+            next_kernel_release(&first, &SystemdBootSettings::default()).as_deref(),
+            Some(EARLIER),
+            "the sort key outranks the version"
+        );
     }
 }

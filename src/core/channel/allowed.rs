@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 
 use super::{
     archive::Archive,
-    release::{Package, Release},
+    release::{Release, ReleasePackage},
 };
 use crate::packages::choice::origin::Distribution;
 
 /// Architecture names of architecture-independent packages, which count as native once installed.
-const ON_EACH: [&str; 2] = ["all", "noarch"];
+const INDEPENDENT_ARCHES: [&str; 2] = ["all", "noarch"];
 
 /// A package whose installed version differs from the version in the release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lack<'a> {
+pub struct VersionMismatch<'a> {
     /// The package's `name:arch` as listed in the release.
     pub package: &'a str,
     pub installed: &'a str,
     /// The release's entry for the package.
-    pub wanted: &'a Package,
+    pub wanted: &'a ReleasePackage,
 }
 
 /// How to treat installed packages that are newer than the release's versions.
@@ -28,12 +28,12 @@ pub enum NewerVersions {
     /// Keep the newer installed versions.
     Keep,
     /// Downgrade the packages to the release's versions.
-    Replace,
+    Downgrade,
 }
 
 /// Why a release does not allow a package.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Exclusion<'a> {
+pub enum ReleaseExclusion<'a> {
     /// No package is allowed, for the reason given to [`AllowedPackages::nothing`].
     #[error("{0}")]
     Everything(&'a str),
@@ -50,13 +50,13 @@ pub enum Exclusion<'a> {
     },
     /// The named release lists a different digest for the package file.
     #[error("the package file in the archive does not match the digest in {0}")]
-    OtherFile(&'a str),
+    DigestMismatch(&'a str),
     /// The digest differs, and the release has no set for the machine's CPU variant.
     #[error(
         "the package file in the archive does not match the digest in {release}; this machine uses {variant} \
             packages, so the release needs a set for {variant}"
     )]
-    OtherVariant {
+    MissingCpuVariant {
         /// Describes the release and its channel: `release 2026.9.0 of stable`.
         release: &'a str,
         /// The machine's CPU variant.
@@ -67,26 +67,26 @@ pub enum Exclusion<'a> {
 /// The package versions that a node's channel allows it to install. No other package may be
 /// installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Allowed {
+pub struct AllowedPackages {
     /// Names the release for messages (`release 2026.9.0 of stable`). Without a release, holds the
     /// reason why nothing may be installed.
-    words: String,
+    description: String,
     /// The allowed packages by `name:arch`, or `None` if nothing may be installed.
-    packages: Option<BTreeMap<String, Package>>,
+    packages: Option<BTreeMap<String, ReleasePackage>>,
     /// The machine's native architecture.
-    native: String,
+    native_arch: String,
     /// The machine's CPU variant, if the release has no set for it.
     missing_variant: Option<String>,
-    back: bool,
+    downgrades: bool,
     /// Archives that provide the packages, in addition to the node's configured sources.
     pub archives: Vec<Archive>,
 }
 
-impl Allowed {
+impl AllowedPackages {
     /// Returns the packages that `release` lists for `system`. A release without a set for that
     /// system allows nothing.
     #[must_use]
-    pub fn by(
+    pub fn from_release(
         channel: &str,
         release: &Release,
         system: &(Distribution, String),
@@ -103,57 +103,58 @@ impl Allowed {
         };
         let packages = set.packages.iter().map(|package| (package.key(), package.clone()));
         Self {
-            words: format!("release {version} of {channel}"),
+            description: format!("release {version} of {channel}"),
             packages: Some(packages.collect()),
-            native: arch.clone(),
+            native_arch: arch.clone(),
             missing_variant: variants.first().filter(|variant| **variant != set.arch).cloned(),
-            back: newer == NewerVersions::Replace,
+            downgrades: newer == NewerVersions::Downgrade,
             archives: set.archives.clone(),
         }
     }
 
     /// Allows no packages at all, and keeps the reason for messages.
     #[must_use]
-    pub fn nothing(why: String) -> Self {
+    pub fn nothing(reason: String) -> Self {
         Self {
-            words: why,
+            description: reason,
             packages: None,
-            native: String::new(),
+            native_arch: String::new(),
             missing_variant: None,
-            back: false,
+            downgrades: false,
             archives: Vec::new(),
         }
     }
 
     /// Returns why nothing may be installed, or `None` if the release has a set for this node.
     #[must_use]
-    pub fn why_nothing(&self) -> Option<&str> {
-        self.packages.is_none().then_some(self.words.as_str())
+    pub fn blocked_reason(&self) -> Option<&str> {
+        self.packages.is_none().then_some(self.description.as_str())
     }
 
     /// Returns the versions to downgrade to, or nothing if newer installed versions are kept.
-    pub fn leads_back_to(&self) -> impl Iterator<Item = &Package> {
-        self.packages.iter().flatten().map(|(_, package)| package).filter(|_| self.back)
+    pub fn downgrade_targets(&self) -> impl Iterator<Item = &ReleasePackage> {
+        self.packages.iter().flatten().map(|(_, package)| package).filter(|_| self.downgrades)
     }
 
     /// Returns whether installed packages that are newer than the release must be downgraded.
     #[must_use]
-    pub const fn leads_back(&self) -> bool {
-        self.back
+    pub const fn requires_downgrade(&self) -> bool {
+        self.downgrades
     }
 
     /// Returns why `version` of `package` (`name:arch`) may not be installed, or `None` if it is
     /// allowed.
     #[must_use]
-    pub fn objection(&self, package: &str, version: &str) -> Option<Exclusion<'_>> {
+    pub fn version_exclusion(&self, package: &str, version: &str) -> Option<ReleaseExclusion<'_>> {
         let Some(packages) = &self.packages else {
-            return Some(Exclusion::Everything(&self.words));
+            return Some(ReleaseExclusion::Everything(&self.description));
         };
         match packages.get(package) {
-            None => Some(Exclusion::NotListed(&self.words)),
-            Some(known) if known.version != version => {
-                Some(Exclusion::OtherVersion { release: &self.words, version: &known.version })
-            }
+            None => Some(ReleaseExclusion::NotListed(&self.description)),
+            Some(known) if known.version != version => Some(ReleaseExclusion::OtherVersion {
+                release: &self.description,
+                version: &known.version,
+            }),
             Some(_) => None,
         }
     }
@@ -161,54 +162,61 @@ impl Allowed {
     /// Returns why a package file is rejected although its version is allowed: its digest is
     /// missing or differs from the release's.
     #[must_use]
-    pub fn file_objection(&self, package: &str, sha256: Option<&str>) -> Option<Exclusion<'_>> {
+    pub fn digest_exclusion(
+        &self,
+        package: &str,
+        sha256: Option<&str>,
+    ) -> Option<ReleaseExclusion<'_>> {
         let known = self.packages.as_ref()?.get(package)?;
         let same = sha256.is_some_and(|sha256| sha256.eq_ignore_ascii_case(&known.sha256));
-        let release = &self.words;
+        let release = &self.description;
         (!same).then(|| match &self.missing_variant {
-            Some(variant) => Exclusion::OtherVariant { release, variant },
-            None => Exclusion::OtherFile(release),
+            Some(variant) => ReleaseExclusion::MissingCpuVariant { release, variant },
+            None => ReleaseExclusion::DigestMismatch(release),
         })
     }
 
     /// Returns whether two `name:arch` keys refer to the same installed package. A package can
     /// switch between architecture-independent and native from one version to the next.
     #[must_use]
-    pub fn is_same(&self, one: &str, other: &str) -> bool {
-        one == other || self.parts(one) == self.parts(other)
+    pub fn is_same_package(&self, one: &str, other: &str) -> bool {
+        one == other || self.split_key(one) == self.split_key(other)
     }
 
     /// Splits `name:arch`. The architecture is `None` for native and architecture-independent
     /// packages.
-    fn parts<'p>(&self, package: &'p str) -> (&'p str, Option<&'p str>) {
+    fn split_key<'p>(&self, package: &'p str) -> (&'p str, Option<&'p str>) {
         let (name, arch) = package.rsplit_once(':').unwrap_or((package, ""));
-        let own = ON_EACH.contains(&arch) || arch == self.native;
+        let own = INDEPENDENT_ARCHES.contains(&arch) || arch == self.native_arch;
         (name, (!own).then_some(arch))
     }
 
     /// Returns the installed packages whose version differs from the release's. `installed` maps
     /// `name:arch` to the installed version.
     #[must_use]
-    pub fn lacks<'a>(&'a self, installed: &'a BTreeMap<String, String>) -> Vec<Lack<'a>> {
-        let lack = |(package, wanted): (&'a String, &'a Package)| {
-            let installed = self.find(installed, package)?;
-            let lack = Lack { package, installed, wanted };
-            (*installed != wanted.version).then_some(lack)
+    pub fn version_mismatches<'a>(
+        &'a self,
+        installed: &'a BTreeMap<String, String>,
+    ) -> Vec<VersionMismatch<'a>> {
+        let mismatch = |(package, wanted): (&'a String, &'a ReleasePackage)| {
+            let installed = self.installed_version(installed, package)?;
+            let mismatch = VersionMismatch { package, installed, wanted };
+            (*installed != wanted.version).then_some(mismatch)
         };
-        self.packages.iter().flatten().filter_map(lack).collect()
+        self.packages.iter().flatten().filter_map(mismatch).collect()
     }
 
     /// Returns the installed version of `package`, treating native and architecture-independent
     /// builds as the same package.
-    fn find<'a>(
+    fn installed_version<'a>(
         &self,
         installed: &'a BTreeMap<String, String>,
         package: &str,
     ) -> Option<&'a String> {
-        let (name, foreign) = self.parts(package);
+        let (name, foreign) = self.split_key(package);
         let own = || {
-            let mut each = ON_EACH.into_iter().chain([self.native.as_str()]);
-            each.find_map(|arch| installed.get(&format!("{name}:{arch}")))
+            let mut arches = INDEPENDENT_ARCHES.into_iter().chain([self.native_arch.as_str()]);
+            arches.find_map(|arch| installed.get(&format!("{name}:{arch}")))
         };
         installed.get(package).or_else(|| foreign.is_none().then(own).flatten())
     }
@@ -220,26 +228,32 @@ mod tests {
     use semver::Version;
 
     use super::*;
-    use crate::channel::release::Set;
+    use crate::channel::release::ReleaseSet;
 
     fn system(codename: &str) -> (Distribution, String) {
         let (id, codename) = ("debian".to_owned(), codename.to_owned());
         (Distribution { id, codename, ..Distribution::default() }, "amd64".to_owned())
     }
 
-    fn allowed(codename: &str) -> Allowed {
-        Allowed::by("stable", &release(), &system(codename), &[], NewerVersions::Keep)
+    fn allowed(codename: &str) -> AllowedPackages {
+        AllowedPackages::from_release(
+            "stable",
+            &release(),
+            &system(codename),
+            &[],
+            NewerVersions::Keep,
+        )
     }
 
     fn release() -> Release {
-        let package = Package {
+        let package = ReleasePackage {
             name: "openssl".to_owned(),
             arch: "amd64".to_owned(),
             version: "3.0.14".to_owned(),
             sha256: "0f".repeat(32),
             size: 12,
         };
-        let set = Set {
+        let set = ReleaseSet {
             distribution: "debian".to_owned(),
             codename: "bookworm".to_owned(),
             arch: "amd64".to_owned(),
@@ -253,80 +267,90 @@ mod tests {
     #[test]
     fn a_machine_with_a_cpu_variant_prefers_the_set_of_that_variant() {
         let (plain, fast, variants) = ("0f".repeat(32), "1f".repeat(32), ["amd64v3".to_owned()]);
-        let objection = |release: &Release, variants: &[String], sha256: &str| {
-            Allowed::by("stable", release, &system("bookworm"), variants, NewerVersions::Keep)
-                .file_objection("openssl:amd64", Some(sha256))
-                .map(|why| why.to_string())
+        let exclusion = |release: &Release, variants: &[String], sha256: &str| {
+            AllowedPackages::from_release(
+                "stable",
+                release,
+                &system("bookworm"),
+                variants,
+                NewerVersions::Keep,
+            )
+            .digest_exclusion("openssl:amd64", Some(sha256))
+            .map(|why| why.to_string())
         };
         let mut release = release();
-        assert_eq!(objection(&release, &variants, &plain), None);
-        assert!(objection(&release, &variants, &fast).unwrap().ends_with("a set for amd64v3"));
-        let mut set = Set { arch: "amd64v3".to_owned(), ..release.sets[0].clone() };
+        assert_eq!(exclusion(&release, &variants, &plain), None);
+        assert!(exclusion(&release, &variants, &fast).unwrap().ends_with("a set for amd64v3"));
+        let mut set = ReleaseSet { arch: "amd64v3".to_owned(), ..release.sets[0].clone() };
         set.packages[0].sha256.clone_from(&fast);
         release.sets.push(set);
-        assert_eq!(objection(&release, &variants, &fast), None);
-        assert_eq!(objection(&release, &[], &plain), None);
-        assert!(objection(&release, &[], &fast).is_some());
+        assert_eq!(exclusion(&release, &variants, &fast), None);
+        assert_eq!(exclusion(&release, &[], &plain), None);
+        assert!(exclusion(&release, &[], &fast).is_some());
     }
 
     #[test]
-    fn only_what_the_release_has_may_be_installed_in_just_that_version() {
+    fn only_listed_package_versions_are_allowed() {
         let allowed = allowed("bookworm");
-        let said = |package: &str, version: &str| {
-            allowed.objection(package, version).map(|why| why.to_string())
+        let exclusion = |package: &str, version: &str| {
+            allowed.version_exclusion(package, version).map(|why| why.to_string())
         };
-        assert_eq!(said("openssl:amd64", "3.0.14"), None);
+        assert_eq!(exclusion("openssl:amd64", "3.0.14"), None);
         assert_eq!(
-            said("openssl:amd64", "3.0.15").unwrap(),
+            exclusion("openssl:amd64", "3.0.15").unwrap(),
             "release 2026.9.0 of stable has 3.0.14"
         );
         assert_eq!(
-            said("openssl:i386", "3.0.14").unwrap(),
+            exclusion("openssl:i386", "3.0.14").unwrap(),
             "release 2026.9.0 of stable does not include this package"
         );
     }
 
     #[test]
-    fn the_file_counts_too() {
+    fn package_file_must_match_the_listed_digest() {
         let allowed = allowed("bookworm");
-        let said = |sha256: Option<&str>| allowed.file_objection("openssl:amd64", sha256);
-        assert_eq!(said(Some(&"0F".repeat(32))), None);
-        assert!(said(Some(&"00".repeat(32))).is_some());
-        assert!(said(None).is_some());
+        let exclusion = |sha256: Option<&str>| allowed.digest_exclusion("openssl:amd64", sha256);
+        assert_eq!(exclusion(Some(&"0F".repeat(32))), None);
+        assert!(exclusion(Some(&"00".repeat(32))).is_some());
+        assert!(exclusion(None).is_some());
     }
 
     #[test]
-    fn a_release_without_anything_for_the_system_allows_nothing() {
+    fn release_without_a_set_for_the_system_allows_nothing() {
         let allowed = allowed("trixie");
         let why = "release 2026.9.0 of stable has nothing for debian trixie (amd64)";
-        assert_eq!(allowed.why_nothing(), Some(why));
-        assert_eq!(allowed.objection("openssl:amd64", "3.0.14").unwrap().to_string(), why);
+        assert_eq!(allowed.blocked_reason(), Some(why));
+        assert_eq!(allowed.version_exclusion("openssl:amd64", "3.0.14").unwrap().to_string(), why);
     }
 
     #[test]
-    fn what_is_installed_in_another_version_is_lacking_and_what_is_not_installed_is_not() {
+    fn only_installed_packages_count_as_version_mismatches() {
         let have =
             |version: &str| BTreeMap::from([("openssl:amd64".to_owned(), version.to_owned())]);
         let allowed = allowed("bookworm");
-        assert!(allowed.lacks(&have("3.0.14")).is_empty());
-        assert!(allowed.lacks(&BTreeMap::new()).is_empty());
+        assert!(allowed.version_mismatches(&have("3.0.14")).is_empty());
+        assert!(allowed.version_mismatches(&BTreeMap::new()).is_empty());
         let old = have("3.0.13");
-        let lack = allowed.lacks(&old)[0];
-        assert_eq!((lack.package, lack.installed), ("openssl:amd64", "3.0.13"));
+        let mismatch = allowed.version_mismatches(&old)[0];
+        assert_eq!((mismatch.package, mismatch.installed), ("openssl:amd64", "3.0.13"));
     }
 
     #[test]
-    fn a_package_that_was_for_each_architecture_and_is_for_this_one_now_is_still_the_same() {
+    fn arch_independent_and_native_builds_are_the_same_package() {
         let allowed = allowed("bookworm");
         let have = |arch: &str, version: &str| {
             BTreeMap::from([(format!("openssl:{arch}"), version.to_owned())])
         };
-        for (arch, lacking) in [("all", 1), ("noarch", 1), ("i386", 0)] {
-            assert_eq!(allowed.lacks(&have(arch, "3.0.13")).len(), lacking, "{arch}");
-            assert_eq!(allowed.lacks(&have(arch, "3.0.14")).len(), 0, "{arch}");
+        for (arch, mismatches) in [("all", 1), ("noarch", 1), ("i386", 0)] {
+            assert_eq!(
+                allowed.version_mismatches(&have(arch, "3.0.13")).len(),
+                mismatches,
+                "{arch}"
+            );
+            assert_eq!(allowed.version_mismatches(&have(arch, "3.0.14")).len(), 0, "{arch}");
         }
-        assert!(allowed.is_same("openssl:all", "openssl:amd64"));
-        assert!(!allowed.is_same("openssl:i386", "openssl:amd64"));
-        assert!(!allowed.is_same("openssl:all", "openssl-data:all"));
+        assert!(allowed.is_same_package("openssl:all", "openssl:amd64"));
+        assert!(!allowed.is_same_package("openssl:i386", "openssl:amd64"));
+        assert!(!allowed.is_same_package("openssl:all", "openssl-data:all"));
     }
 }

@@ -6,10 +6,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// Keyring directories that only root can write. A keyring elsewhere could belong to any user.
-const KEYRINGS: [&str; 3] =
+const KEYRING_DIRS: [&str; 3] =
     ["/usr/share/keyrings/", "/etc/apt/keyrings/", "/etc/apt/trusted.gpg.d/"];
 /// The maximum number of archives in one set of a release.
-pub(super) const MOST: usize = 16;
+pub(super) const MAX_ARCHIVES: usize = 16;
 
 /// One apt archive in the terms of sources.list(5). Like any other archive, it is trusted only
 /// through its own signature, verified with keys on the node.
@@ -37,7 +37,7 @@ pub struct Archive {
 #[error(
     "{0}; write it like \"deb [check-valid-until=no] https://snapshot.example.com/debian/2026 bookworm main\""
 )]
-pub struct NoArchive(InvalidArchive);
+pub struct ArchiveParseError(InvalidArchive);
 
 /// Why a release cannot contain an archive.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +45,7 @@ pub enum InvalidArchive {
     #[error("{0:?} does not start with \"deb\"")]
     NotDeb(String),
     #[error("{0:?} has no closing \"]\"")]
-    OpenOptions(String),
+    UnclosedOptions(String),
     #[error("{line:?} has {option}, which is not allowed in a release")]
     Option {
         line: String,
@@ -57,23 +57,29 @@ pub enum InvalidArchive {
     Uri(String),
     /// The suite is malformed, or components are missing after a suite name or present after a
     /// path.
-    #[error("{0:?} is not a valid suite: use a name followed by components, or a path that ends with \"/\"")]
+    #[error(
+        "{0:?} is not a valid suite: use a name followed by components, or a path that ends with \"/\""
+    )]
     Suite(String),
     #[error("{0:?} is not a valid component")]
     Component(String),
     /// `signed-by` names a file that users other than root may control.
-    #[error("{0:?} is not a keyring file directly in one of {directories}", directories = KEYRINGS.join(", "))]
+    #[error("{0:?} is not a keyring file directly in one of {directories}", directories = KEYRING_DIRS.join(", "))]
     Keyring(String),
 }
 
 impl Archive {
     /// Parses a one-line sources.list(5) entry. Only the options `signed-by` and
     /// `check-valid-until=no` are allowed.
-    pub fn parse(line: &str) -> Result<Self, NoArchive> {
-        let wrong = |variant: fn(String) -> InvalidArchive| NoArchive(variant(line.to_owned()));
-        let rest = line.trim().strip_prefix("deb ").ok_or_else(|| wrong(InvalidArchive::NotDeb))?;
+    pub fn parse(line: &str) -> Result<Self, ArchiveParseError> {
+        let invalid =
+            |variant: fn(String) -> InvalidArchive| ArchiveParseError(variant(line.to_owned()));
+        let rest =
+            line.trim().strip_prefix("deb ").ok_or_else(|| invalid(InvalidArchive::NotDeb))?;
         let (options, rest) = match rest.trim_start().strip_prefix('[') {
-            Some(rest) => rest.split_once(']').ok_or_else(|| wrong(InvalidArchive::OpenOptions))?,
+            Some(rest) => {
+                rest.split_once(']').ok_or_else(|| invalid(InvalidArchive::UnclosedOptions))?
+            }
             None => ("", rest),
         };
         let mut words = rest.split_whitespace().map(str::to_owned);
@@ -91,37 +97,41 @@ impl Archive {
                 Some(("check-valid-until", "no")) => archive.may_be_expired = true,
                 _ => {
                     let (line, option) = (line.to_owned(), option.to_owned());
-                    return Err(NoArchive(InvalidArchive::Option { line, option }));
+                    return Err(ArchiveParseError(InvalidArchive::Option { line, option }));
                 }
             }
         }
-        archive.check().map_err(NoArchive)?;
+        archive.validate().map_err(ArchiveParseError)?;
         Ok(archive)
     }
 
     /// Rejects values that could change the meaning of the line for apt, and keyrings outside the
     /// root-only directories.
-    pub(super) fn check(&self) -> Result<(), InvalidArchive> {
-        let word = |text: &str, more: &str| {
+    pub(super) fn validate(&self) -> Result<(), InvalidArchive> {
+        let is_token = |text: &str, extra_chars: &str| {
             !text.is_empty()
                 && text.len() <= 1000
-                && text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c))
+                && text.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c))
         };
         let rest = self.uri.strip_prefix("https://").or_else(|| self.uri.strip_prefix("http://"));
-        if !rest.is_some_and(|rest| word(rest, "._~-/:+%@=,")) {
+        if !rest.is_some_and(|rest| is_token(rest, "._~-/:+%@=,")) {
             return Err(InvalidArchive::Uri(self.uri.clone()));
         }
-        if !word(&self.suite, "._~-/+") || self.suite.ends_with('/') != self.components.is_empty() {
+        if !is_token(&self.suite, "._~-/+")
+            || self.suite.ends_with('/') != self.components.is_empty()
+        {
             return Err(InvalidArchive::Suite(self.suite.clone()));
         }
-        if let Some(odd) = self.components.iter().find(|component| !word(component, "._-/+")) {
-            return Err(InvalidArchive::Component(odd.clone()));
+        if let Some(invalid) =
+            self.components.iter().find(|component| !is_token(component, "._-/+"))
+        {
+            return Err(InvalidArchive::Component(invalid.clone()));
         }
-        let key = |path: &String| {
-            let rest = KEYRINGS.iter().find_map(|folder| path.strip_prefix(folder));
-            rest.is_some_and(|rest| word(rest, "._-+") && !rest.starts_with('.'))
+        let is_trusted_keyring = |path: &String| {
+            let rest = KEYRING_DIRS.iter().find_map(|dir| path.strip_prefix(dir));
+            rest.is_some_and(|rest| is_token(rest, "._-+") && !rest.starts_with('.'))
         };
-        match self.signed_by.as_ref().filter(|path| !key(path)) {
+        match self.signed_by.as_ref().filter(|path| !is_trusted_keyring(path)) {
             Some(path) => Err(InvalidArchive::Keyring(path.clone())),
             None => Ok(()),
         }
@@ -148,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_read_and_written_alike() {
+    fn sources_line_round_trips() {
         for line in [
             "deb https://snapshot.example.com/debian/20260901T000000Z bookworm main contrib",
             "deb [signed-by=/usr/share/keyrings/a.gpg check-valid-until=no] http://a.example.com/d ./",
@@ -158,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_lead_around_a_signature_or_into_another_line_is_refused() {
+    fn signature_bypasses_and_line_injection_are_rejected() {
         for (line, why) in [
             ("deb [trusted=yes] http://a.example.com ./", "has trusted=yes"),
             ("deb [allow-insecure=yes] http://a.example.com ./", "has allow-insecure=yes"),
@@ -175,11 +185,11 @@ mod tests {
             ),
             ("deb", "does not start with"),
         ] {
-            let said = Archive::parse(line).unwrap_err().to_string();
-            assert!(said.contains(why), "{said}");
+            let message = Archive::parse(line).unwrap_err().to_string();
+            assert!(message.contains(why), "{message}");
         }
         let mut archive = Archive::parse("deb http://a.example.com ./").unwrap();
         archive.uri.push_str(" ./\ndeb http://b.example.com");
-        assert!(archive.check().is_err());
+        assert!(archive.validate().is_err());
     }
 }

@@ -7,15 +7,15 @@ use jiff::Timestamp;
 use semver::{Version, VersionReq};
 
 use super::{
-    followed::Memory,
-    listing::{Listing, Offer},
-    paced::Paced,
-    rollout::Position,
+    listing::{ChannelListing, ReleaseOffer},
+    pacing::PacerResponse,
+    release_state::NodeReleaseState,
+    rollout::RolloutPosition,
 };
 
 /// The facts about a node that determine which release it may install.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct ChannelNode {
     /// The node's id. Hashed with a release's version, it gives the node's position in that
     /// rollout.
     pub id: String,
@@ -24,61 +24,61 @@ pub struct Node {
     /// A release that is only partly installed on the node.
     pub partial: Option<Version>,
     /// The lockkeeper version on the node.
-    pub agent: Version,
+    pub agent_version: Version,
     /// The releases allowed by the node's `channel.within` setting. `None` allows all.
     pub within: Option<VersionReq>,
     /// Releases that failed on this node.
     pub denied: BTreeSet<Version>,
     /// The releases that the pacing server allows next, if one is configured.
-    pub paced: Option<Paced>,
+    pub pacing: Option<PacerResponse>,
 }
 
-impl Node {
+impl ChannelNode {
     /// Describes the local node from its stored release state and this build's version.
     ///
     /// # Errors
     /// Fails if this build's version is not a valid semantic version.
-    pub fn of(
-        memory: &Memory,
+    pub fn from_state(
+        state: &NodeReleaseState,
         id: String,
         within: Option<VersionReq>,
-        paced: Option<Paced>,
+        pacing: Option<PacerResponse>,
     ) -> Result<Self, semver::Error> {
         Ok(Self {
             id,
-            current: memory.current.clone(),
-            partial: memory.partial.clone(),
-            agent: Version::parse(env!("CARGO_PKG_VERSION"))?,
+            current: state.current.clone(),
+            partial: state.partial.clone(),
+            agent_version: Version::parse(env!("CARGO_PKG_VERSION"))?,
             within,
-            denied: memory.denied.clone(),
-            paced,
+            denied: state.denied.clone(),
+            pacing,
         })
     }
 }
 
 /// The release chosen for a node, and the reasons why others are held back.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Choice<'a> {
+pub struct ReleaseChoice<'a> {
     /// The release to update to, or `None` if the node stays on its current release.
-    pub target: Option<&'a Offer>,
+    pub target: Option<&'a ReleaseOffer>,
     /// Whether the target is an older release that the channel names as the rollback for a recalled
     /// one.
-    pub back: bool,
+    pub is_rollback: bool,
     /// Newer releases that are held back, newest first, and a note if the installed release is
     /// recalled or a dead end.
-    pub held: Vec<Held>,
+    pub held: Vec<HeldRelease>,
 }
 
 /// A release that a node may not install, with the reason.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Held {
+pub struct HeldRelease {
     pub version: Version,
-    pub why: Why,
+    pub reason: HoldReason,
 }
 
 /// Why a node may not install a release.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Why {
+pub enum HoldReason {
     /// The running release is a dead end: no update is allowed from it.
     DeadEnd(String),
     /// The release was withdrawn from the channel, for the given reason.
@@ -86,9 +86,9 @@ pub enum Why {
     /// The release failed on this node earlier.
     Denied,
     /// The node's `channel.within` setting excludes the release.
-    NotWithin(VersionReq),
+    OutsideVersionRange(VersionReq),
     /// The pacing server does not currently allow the release on this node.
-    NotPaced(Paced),
+    HeldByPacer(PacerResponse),
     /// The node must first run an earlier barrier release.
     Barrier {
         /// The version of the barrier release.
@@ -98,9 +98,9 @@ pub enum Why {
     },
     /// The release is only available as an update from the given versions, and the node runs none
     /// of them.
-    NotFrom(VersionReq),
+    UnsupportedUpgradePath(VersionReq),
     /// The release needs at least the given lockkeeper version.
-    Agent(Version),
+    AgentTooOld(Version),
     /// The release's offer expired at the given time.
     Expired(Timestamp),
     /// The rollout has not reached this node yet.
@@ -114,26 +114,30 @@ pub enum Why {
     },
 }
 
-impl fmt::Display for Held {
+impl fmt::Display for HeldRelease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let version = &self.version;
-        match &self.why {
-            Why::DeadEnd(why) => write!(f, "{version}, which runs here, is a dead end: {why}"),
-            Why::Recalled(why) => write!(f, "{version} was recalled: {why}"),
-            Why::Denied => write!(
+        match &self.reason {
+            HoldReason::DeadEnd(why) => {
+                write!(f, "{version}, which runs here, is a dead end: {why}")
+            }
+            HoldReason::Recalled(why) => write!(f, "{version} was recalled: {why}"),
+            HoldReason::Denied => write!(
                 f,
                 "{version} failed on this node (run `rebootctl allow {version}` to try it again)"
             ),
-            Why::NotWithin(req) => write!(f, "{version} is not within {req}"),
-            Why::NotPaced(paced) => write!(f, "{version} is {paced}"),
-            Why::Barrier { version: barrier, reason } => {
+            HoldReason::OutsideVersionRange(req) => write!(f, "{version} is not within {req}"),
+            HoldReason::HeldByPacer(paced) => write!(f, "{version} is {paced}"),
+            HoldReason::Barrier { version: barrier, reason } => {
                 write!(f, "{version} is held by barrier {barrier}: {reason}")
             }
-            Why::NotFrom(req) => write!(f, "{version} can only be installed as an update from {req}"),
-            Why::Agent(need) => write!(f, "{version} needs lockkeeper {need}"),
-            Why::Expired(at) => write!(f, "{version} expired at {at}"),
-            Why::Rollout { share, position, at } => {
-                let (share, position) = (percent(*share), percent(*position));
+            HoldReason::UnsupportedUpgradePath(req) => {
+                write!(f, "{version} can only be installed as an update from {req}")
+            }
+            HoldReason::AgentTooOld(required) => write!(f, "{version} needs lockkeeper {required}"),
+            HoldReason::Expired(at) => write!(f, "{version} expired at {at}"),
+            HoldReason::Rollout { share, position, at } => {
+                let (share, position) = (format_percent(*share), format_percent(*position));
                 write!(f, "{version} is offered to {share}, this node is at {position}")?;
                 match at {
                     Some(at) => write!(f, ", about {at}"),
@@ -145,7 +149,7 @@ impl fmt::Display for Held {
 }
 
 /// Formats a fraction as `40 %`, with one decimal place if the percentage is not a whole number.
-fn percent(fraction: f64) -> String {
+fn format_percent(fraction: f64) -> String {
     let percent = fraction * 100.0;
     if (percent - percent.round()).abs() < 0.05 {
         format!("{percent:.0} %")
@@ -157,105 +161,125 @@ fn percent(fraction: f64) -> String {
 /// Chooses the highest release that the node may install. The target is newer than the running
 /// release, unless that release was recalled and the channel names an older one to roll back to.
 #[must_use]
-pub fn choose<'a>(listing: &'a Listing, node: &Node, now: Timestamp) -> Choice<'a> {
+pub fn choose_release<'a>(
+    listing: &'a ChannelListing,
+    node: &ChannelNode,
+    now: Timestamp,
+) -> ReleaseChoice<'a> {
     let mut held = Vec::new();
-    let runs = node.current.as_ref();
-    let current = runs.and_then(|version| listing.offer(version));
+    let running = node.current.as_ref();
+    let current = running.and_then(|version| listing.offer(version));
     if let Some(offer) = current
         && let Some(why) = &offer.dead_end
     {
-        let held = vec![Held { version: offer.version.clone(), why: Why::DeadEnd(why.clone()) }];
-        return Choice { target: None, back: false, held };
+        let held = vec![HeldRelease {
+            version: offer.version.clone(),
+            reason: HoldReason::DeadEnd(why.clone()),
+        }];
+        return ReleaseChoice { target: None, is_rollback: false, held };
     }
     // A node with packages of two releases counts as recalled if either release was recalled.
-    let mut installed: Vec<&Offer> = [node.partial.as_ref(), runs]
+    let mut installed: Vec<&ReleaseOffer> = [node.partial.as_ref(), running]
         .into_iter()
         .flatten()
         .filter_map(|version| listing.offer(version))
         .filter(|offer| offer.recalled.is_some())
         .collect();
     installed.sort_by_key(|offer| &offer.version);
-    let to = installed.iter().rev().find_map(|offer| listing.way_back(offer));
+    let rollback_target = installed.iter().rev().find_map(|offer| listing.rollback_target(offer));
     let withdrawn = installed.pop();
-    let forward = |offer: &Offer| {
-        runs.is_none_or(|runs| offer.version > *runs)
+    let is_forward = |offer: &ReleaseOffer| {
+        running.is_none_or(|runs| offer.version > *runs)
             && node.partial.as_ref().is_none_or(|partial| offer.version >= *partial)
     };
-    let leads_on = |offer: &&Offer| forward(offer) || to == Some(*offer);
-    let mut candidates: Vec<&Offer> = listing.releases.iter().filter(leads_on).collect();
+    let is_candidate = |offer: &&ReleaseOffer| is_forward(offer) || rollback_target == Some(*offer);
+    let mut candidates: Vec<&ReleaseOffer> = listing.releases.iter().filter(is_candidate).collect();
     candidates.sort_by_key(|offer| Reverse(&offer.version));
     // Find the lowest barrier release that the node has not passed yet.
-    let ahead = |offer: &&&Offer| offer.holds().is_some() && forward(offer);
+    let ahead = |offer: &&&ReleaseOffer| offer.active_barrier().is_some() && is_forward(offer);
     let barrier = candidates.iter().rfind(ahead).copied();
     let mut target = None;
     for offer in candidates {
-        let found = objection(offer, barrier, node, now);
+        let hold = hold_reason(offer, barrier, node, now);
         // A pacing server cannot hold back a rollback that the channel orders.
-        let found = found.or_else(|| not_paced(offer, node).filter(|_| forward(offer)));
-        match found {
+        let hold = hold.or_else(|| pacer_hold_reason(offer, node).filter(|_| is_forward(offer)));
+        match hold {
             None => {
                 target = Some(offer);
                 break;
             }
-            Some(why) => held.push(Held { version: offer.version.clone(), why }),
+            Some(reason) => held.push(HeldRelease { version: offer.version.clone(), reason }),
         }
     }
     if let Some(offer) = withdrawn
         && let Some(why) = &offer.recalled
         && held.iter().all(|held| held.version != offer.version)
     {
-        held.push(Held { version: offer.version.clone(), why: Why::Recalled(why.clone()) });
+        held.push(HeldRelease {
+            version: offer.version.clone(),
+            reason: HoldReason::Recalled(why.clone()),
+        });
     }
-    let back = target.is_some_and(|offer| !forward(offer));
-    Choice { target, back, held }
+    let is_rollback = target.is_some_and(|offer| !is_forward(offer));
+    ReleaseChoice { target, is_rollback, held }
 }
 
 /// Returns why the node may not install `offer`. Reasons that waiting cannot clear are checked
 /// first.
-fn objection(offer: &Offer, barrier: Option<&Offer>, node: &Node, now: Timestamp) -> Option<Why> {
+fn hold_reason(
+    offer: &ReleaseOffer,
+    barrier: Option<&ReleaseOffer>,
+    node: &ChannelNode,
+    now: Timestamp,
+) -> Option<HoldReason> {
     if let Some(why) = &offer.recalled {
-        return Some(Why::Recalled(why.clone()));
+        return Some(HoldReason::Recalled(why.clone()));
     }
     if node.denied.contains(&offer.version) {
-        return Some(Why::Denied);
+        return Some(HoldReason::Denied);
     }
     if let Some(within) = node.within.as_ref().filter(|within| !within.matches(&offer.version)) {
-        return Some(Why::NotWithin(within.clone()));
+        return Some(HoldReason::OutsideVersionRange(within.clone()));
     }
     if let Some(barrier) = barrier.filter(|barrier| barrier.version < offer.version) {
-        let reason = barrier.holds().unwrap_or_default().to_owned();
-        return Some(Why::Barrier { version: barrier.version.clone(), reason });
+        let reason = barrier.active_barrier().unwrap_or_default().to_owned();
+        return Some(HoldReason::Barrier { version: barrier.version.clone(), reason });
     }
     let fits = |from: &VersionReq| node.current.as_ref().is_some_and(|runs| from.matches(runs));
     if let Some(from) = offer.from.as_ref().filter(|from| !fits(from)) {
-        return Some(Why::NotFrom(from.clone()));
+        return Some(HoldReason::UnsupportedUpgradePath(from.clone()));
     }
-    if let Some(need) = offer.min_agent.as_ref().filter(|need| node.agent < **need) {
-        return Some(Why::Agent(need.clone()));
+    if let Some(required) = offer.min_agent.as_ref().filter(|need| node.agent_version < **need) {
+        return Some(HoldReason::AgentTooOld(required.clone()));
     }
     if let Some(at) = offer.expires.filter(|at| *at <= now) {
-        return Some(Why::Expired(at));
+        return Some(HoldReason::Expired(at));
     }
-    let (share, position) = (offer.rollout.share(now), Position::of(&node.id, &offer.version));
-    (!position.is_within(share)).then(|| Why::Rollout {
+    let (share, position) =
+        (offer.rollout.share(now), RolloutPosition::new(&node.id, &offer.version));
+    (!position.is_within(share)).then(|| HoldReason::Rollout {
         share,
         position: position.fraction(),
-        at: offer.rollout.reaches(position),
+        at: offer.rollout.time_reaching(position),
     })
 }
 
 /// Returns a hold reason if the pacing server does not allow `offer`. Checked after the channel's
 /// own conditions.
-fn not_paced(offer: &Offer, node: &Node) -> Option<Why> {
-    let paced = node.paced.as_ref().filter(|paced| !paced.versions.contains(&offer.version))?;
-    Some(Why::NotPaced(paced.clone()))
+fn pacer_hold_reason(offer: &ReleaseOffer, node: &ChannelNode) -> Option<HoldReason> {
+    let paced = node.pacing.as_ref().filter(|paced| !paced.versions.contains(&offer.version))?;
+    Some(HoldReason::HeldByPacer(paced.clone()))
 }
 
-impl Choice<'_> {
+impl ReleaseChoice<'_> {
     /// Returns the release whose packages the node may install now: the update target, or else the
     /// running release if the channel still lists it and has not recalled it.
     #[must_use]
-    pub fn wanted<'l>(&self, listing: &'l Listing, node: &Node) -> Option<&'l Offer> {
+    pub fn allowed_release<'l>(
+        &self,
+        listing: &'l ChannelListing,
+        node: &ChannelNode,
+    ) -> Option<&'l ReleaseOffer> {
         let version = self.target.map(|offer| &offer.version).or(node.current.as_ref())?;
         listing.offer(version).filter(|offer| offer.recalled.is_none())
     }
@@ -263,8 +287,8 @@ impl Choice<'_> {
     /// Returns the next time at which a rollout reaches this node, which may change the choice.
     #[must_use]
     pub fn next_change(&self, now: Timestamp) -> Option<Timestamp> {
-        let turns = self.held.iter().filter_map(|held| match held.why {
-            Why::Rollout { at, .. } => at.filter(|at| *at > now),
+        let turns = self.held.iter().filter_map(|held| match held.reason {
+            HoldReason::Rollout { at, .. } => at.filter(|at| *at > now),
             _ => None,
         });
         turns.min()
@@ -276,28 +300,28 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::channel::{listing::Back, rollout::Rollout};
+    use crate::channel::{listing::RecallAction, rollout::Rollout};
 
     fn version(text: &str) -> Version {
         Version::parse(text).unwrap()
     }
 
-    fn listing(versions: &[&str]) -> Listing {
-        let mut listing = Listing::new("stable");
-        let offers = versions.iter().map(|v| Offer::new(version(v), Rollout::EVERYBODY));
+    fn listing(versions: &[&str]) -> ChannelListing {
+        let mut listing = ChannelListing::new("stable");
+        let offers = versions.iter().map(|v| ReleaseOffer::new(version(v), Rollout::ALL_NODES));
         listing.releases.extend(offers);
         listing
     }
 
-    fn node(current: Option<&str>) -> Node {
-        Node {
+    fn node(current: Option<&str>) -> ChannelNode {
+        ChannelNode {
             id: "0123".to_owned(),
             current: current.map(version),
             partial: None,
-            agent: version("1.2.0"),
+            agent_version: version("1.2.0"),
             within: None,
             denied: BTreeSet::new(),
-            paced: None,
+            pacing: None,
         }
     }
 
@@ -306,51 +330,51 @@ mod tests {
     }
 
     /// Returns the chosen version and the messages about held releases.
-    fn decide(listing: &Listing, node: &Node) -> (Option<String>, Vec<String>) {
-        let choice = choose(listing, node, now());
+    fn decide(listing: &ChannelListing, node: &ChannelNode) -> (Option<String>, Vec<String>) {
+        let choice = choose_release(listing, node, now());
         let target = choice.target.map(|offer| offer.version.to_string());
         (target, choice.held.iter().map(ToString::to_string).collect())
     }
 
-    fn taken(version: &str) -> Option<String> {
+    fn chosen(version: &str) -> Option<String> {
         Version::parse(version).ok().map(|version| version.to_string())
     }
 
     #[test]
-    fn the_greatest_release_is_taken_and_an_older_one_never() {
+    fn highest_release_is_chosen_and_never_an_older_one() {
         let listing = listing(&["2026.10.0", "2026.8.0", "2026.9.0"]);
-        assert_eq!(decide(&listing, &node(None)), (taken("2026.10.0"), vec![]));
-        assert_eq!(decide(&listing, &node(Some("2026.9.0"))), (taken("2026.10.0"), vec![]));
+        assert_eq!(decide(&listing, &node(None)), (chosen("2026.10.0"), vec![]));
+        assert_eq!(decide(&listing, &node(Some("2026.9.0"))), (chosen("2026.10.0"), vec![]));
         assert_eq!(decide(&listing, &node(Some("2026.10.0"))), (None, vec![]));
         assert_eq!(decide(&listing, &node(Some("2026.11.0"))), (None, vec![]));
     }
 
     #[test]
-    fn every_barrier_is_run_before_what_comes_after_it() {
+    fn every_barrier_is_installed_before_later_releases() {
         let mut listing = listing(&["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0"]);
         for barrier in ["1.1.0", "1.3.0"] {
             listing.offer_mut(&version(barrier)).unwrap().barrier = Some("new format".to_owned());
         }
         let mut walk = vec![];
-        let mut runs = node(None);
-        while let Some(offer) = choose(&listing, &runs, now()).target {
+        let mut running = node(None);
+        while let Some(offer) = choose_release(&listing, &running, now()).target {
             walk.push(offer.version.to_string());
-            runs.current = Some(offer.version.clone());
+            running.current = Some(offer.version.clone());
         }
         assert_eq!(walk, ["1.1.0", "1.3.0", "1.4.0"]);
         let (_, held) = decide(&listing, &node(Some("1.2.0")));
         assert_eq!(held, ["1.4.0 is held by barrier 1.3.0: new format"]);
         // A recalled barrier release no longer holds back later releases.
         listing.offer_mut(&version("1.1.0")).unwrap().recalled = Some("broken".to_owned());
-        assert_eq!(decide(&listing, &node(None)).0, taken("1.3.0"));
-        assert_eq!(decide(&listing, &node(Some("1.0.0"))).0, taken("1.3.0"));
+        assert_eq!(decide(&listing, &node(None)).0, chosen("1.3.0"));
+        assert_eq!(decide(&listing, &node(Some("1.0.0"))).0, chosen("1.3.0"));
         listing.offer_mut(&version("1.3.0")).unwrap().recalled = Some("broken".to_owned());
-        assert_eq!(decide(&listing, &node(Some("1.0.0"))).0, taken("1.4.0"));
+        assert_eq!(decide(&listing, &node(Some("1.0.0"))).0, chosen("1.4.0"));
     }
 
     #[test]
-    fn each_condition_has_its_sentence() {
-        type Change = fn(&mut Offer, &mut Node);
+    fn each_hold_reason_has_a_message() {
+        type Change = fn(&mut ReleaseOffer, &mut ChannelNode);
         let cases: [(Change, &str); 9] = [
             (|o, _| o.recalled = Some("boots no more".into()), "2.0.0 was recalled: boots no more"),
             (
@@ -359,10 +383,18 @@ mod tests {
             ),
             (|_, n| n.within = Some("<2".parse().unwrap()), "2.0.0 is not within <2"),
             (
-                |_, n| n.paced = Some(Paced { by: "a server".into(), ..Paced::default() }),
+                |_, n| {
+                    n.pacing = Some(PacerResponse {
+                        server: "a server".into(),
+                        ..PacerResponse::default()
+                    })
+                },
                 "2.0.0 is not currently allowed for this node by a server",
             ),
-            (|o, _| o.from = Some(">=1.5".parse().unwrap()), "2.0.0 can only be installed as an update from >=1.5"),
+            (
+                |o, _| o.from = Some(">=1.5".parse().unwrap()),
+                "2.0.0 can only be installed as an update from >=1.5",
+            ),
             (|o, _| o.min_agent = Some(version("1.3.0")), "2.0.0 needs lockkeeper 1.3.0"),
             (|o, _| o.expires = Some(now()), "2.0.0 expired at 2027-01-15T08:00:00Z"),
             (
@@ -385,29 +417,38 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_have_what_it_is_to_run_or_else_what_it_runs() {
+    fn allowed_release_is_the_target_or_else_the_running_release() {
         let mut listing = listing(&["1.0.0", "2.0.0"]);
-        let wanted = |listing: &Listing, current: Option<&str>| {
+        let wanted = |listing: &ChannelListing, current: Option<&str>| {
             let node = node(current);
-            let offer = choose(listing, &node, now()).wanted(listing, &node).cloned();
+            let offer =
+                choose_release(listing, &node, now()).allowed_release(listing, &node).cloned();
             offer.map(|offer| offer.version.to_string())
         };
-        assert_eq!(wanted(&listing, None), taken("2.0.0"));
+        assert_eq!(wanted(&listing, None), chosen("2.0.0"));
         listing.releases[1].rollout = Rollout::Share(0.0);
-        assert_eq!(wanted(&listing, Some("1.0.0")), taken("1.0.0"));
-        assert_eq!(wanted(&listing, Some("0.9.0")), taken("1.0.0"));
+        assert_eq!(wanted(&listing, Some("1.0.0")), chosen("1.0.0"));
+        assert_eq!(wanted(&listing, Some("0.9.0")), chosen("1.0.0"));
         listing.releases[0].recalled = Some("broken".to_owned());
         assert_eq!(wanted(&listing, Some("1.0.0")), None);
-        assert_eq!(wanted(&listing, Some("1.5.0")), None, "the channel no longer lists the running release");
+        assert_eq!(
+            wanted(&listing, Some("1.5.0")),
+            None,
+            "the channel no longer lists the running release"
+        );
         assert_eq!(wanted(&listing, None), None);
     }
 
     #[test]
-    fn nothing_but_a_withdrawal_leads_from_a_part_of_a_release_to_an_older_one() {
+    fn partly_installed_release_blocks_older_releases() {
         let mut listing = listing(&["1.0.0", "2.0.0", "3.0.0"]);
-        let part = Node { partial: Some(version("3.0.0")), ..node(Some("1.0.0")) };
-        assert_eq!(decide(&listing, &part).0, taken("3.0.0"), "the partly installed release is completed");
-        let denied = Node { denied: [version("3.0.0")].into(), ..part.clone() };
+        let part = ChannelNode { partial: Some(version("3.0.0")), ..node(Some("1.0.0")) };
+        assert_eq!(
+            decide(&listing, &part).0,
+            chosen("3.0.0"),
+            "the partly installed release is completed"
+        );
+        let denied = ChannelNode { denied: [version("3.0.0")].into(), ..part.clone() };
         assert_eq!(decide(&listing, &denied).0, None);
         listing.offer_mut(&version("3.0.0")).unwrap().rollout = Rollout::Share(0.0);
         assert_eq!(decide(&listing, &part).0, None);
@@ -416,54 +457,55 @@ mod tests {
     }
 
     #[test]
-    fn it_is_known_when_to_look_again() {
+    fn next_change_is_when_the_rollout_reaches_the_node() {
         let mut listing = listing(&["2.0.0"]);
         let start = now() - Duration::from_secs(36_000);
         listing.releases[0].rollout = Rollout::Ramp { start, seconds: 86_400, from: 0.0 };
         let node = node(Some("1.0.0"));
-        let turn = choose(&listing, &node, now()).next_change(now()).unwrap();
-        assert!(choose(&listing, &node, turn).target.is_some());
-        assert!(choose(&listing, &node, turn - Duration::from_secs(5)).target.is_none());
+        let turn = choose_release(&listing, &node, now()).next_change(now()).unwrap();
+        assert!(choose_release(&listing, &node, turn).target.is_some());
+        assert!(choose_release(&listing, &node, turn - Duration::from_secs(5)).target.is_none());
     }
 
     #[test]
-    fn a_dead_end_stays_where_it_is() {
+    fn node_on_a_dead_end_release_gets_no_update() {
         let mut listing = listing(&["1.0.0", "2.0.0"]);
         listing.offer_mut(&version("1.0.0")).unwrap().dead_end = Some("install again".to_owned());
         let sentence = "1.0.0, which runs here, is a dead end: install again";
         assert_eq!(decide(&listing, &node(Some("1.0.0"))), (None, vec![sentence.to_owned()]));
-        assert_eq!(decide(&listing, &node(None)).0, taken("2.0.0"));
+        assert_eq!(decide(&listing, &node(None)).0, chosen("2.0.0"));
     }
 
     #[test]
-    fn only_a_recalled_release_is_left_backwards_and_only_to_where_its_recall_says() {
+    fn rollback_needs_a_recall_and_follows_its_target() {
         let mut listing = listing(&["1.0.0", "1.1.0", "2.0.0"]);
-        let to = |listing: &mut Listing, back: &str| {
-            listing.offer_mut(&version("2.0.0")).unwrap().back = Some(Back::To(version(back)));
+        let set_rollback_target = |listing: &mut ChannelListing, back: &str| {
+            listing.offer_mut(&version("2.0.0")).unwrap().recall_action =
+                Some(RecallAction::RollBackTo(version(back)));
         };
-        to(&mut listing, "1.0.0");
-        let runs = node(Some("2.0.0"));
-        assert_eq!(decide(&listing, &runs), (None, vec![]));
+        set_rollback_target(&mut listing, "1.0.0");
+        let running = node(Some("2.0.0"));
+        assert_eq!(decide(&listing, &running), (None, vec![]));
         listing.offer_mut(&version("2.0.0")).unwrap().recalled = Some("eats disks".to_owned());
-        let said = "2.0.0 was recalled: eats disks".to_owned();
-        assert_eq!(decide(&listing, &runs), (taken("1.0.0"), vec![said.clone()]));
-        listing.offer_mut(&version("2.0.0")).unwrap().back = Some(Back::Stay);
-        assert_eq!(decide(&listing, &runs), (None, vec![said.clone()]));
+        let message = "2.0.0 was recalled: eats disks".to_owned();
+        assert_eq!(decide(&listing, &running), (chosen("1.0.0"), vec![message.clone()]));
+        listing.offer_mut(&version("2.0.0")).unwrap().recall_action = Some(RecallAction::Stay);
+        assert_eq!(decide(&listing, &running), (None, vec![message.clone()]));
         // A partly installed recalled release is rolled back too.
-        let part = Node { partial: Some(version("2.0.0")), ..node(Some("1.1.0")) };
-        assert_eq!(decide(&listing, &part), (None, vec![said.clone()]));
-        to(&mut listing, "1.1.0");
-        assert_eq!(decide(&listing, &part), (taken("1.1.0"), vec![said.clone()]));
-        assert!(choose(&listing, &part, now()).back);
+        let part = ChannelNode { partial: Some(version("2.0.0")), ..node(Some("1.1.0")) };
+        assert_eq!(decide(&listing, &part), (None, vec![message.clone()]));
+        set_rollback_target(&mut listing, "1.1.0");
+        assert_eq!(decide(&listing, &part), (chosen("1.1.0"), vec![message.clone()]));
+        assert!(choose_release(&listing, &part, now()).is_rollback);
         // The rollback continues while the older release is only partly installed.
-        let between = Node { partial: Some(version("1.1.0")), ..node(Some("2.0.0")) };
-        assert_eq!(decide(&listing, &between), (taken("1.1.0"), vec![said.clone()]));
+        let between = ChannelNode { partial: Some(version("1.1.0")), ..node(Some("2.0.0")) };
+        assert_eq!(decide(&listing, &between), (chosen("1.1.0"), vec![message.clone()]));
         // A pacing server cannot hold back the rollback.
-        let nothing = Paced { by: "a server".into(), ..Paced::default() };
-        let paced = Node { paced: Some(nothing), ..part.clone() };
-        assert_eq!(decide(&listing, &paced), (taken("1.1.0"), vec![said.clone()]));
+        let nothing = PacerResponse { server: "a server".into(), ..PacerResponse::default() };
+        let paced = ChannelNode { pacing: Some(nothing), ..part.clone() };
+        assert_eq!(decide(&listing, &paced), (chosen("1.1.0"), vec![message.clone()]));
         // A newer release with a fix takes precedence over the rollback.
-        listing.releases.push(Offer::new(version("2.0.1"), Rollout::EVERYBODY));
-        assert_eq!(decide(&listing, &runs), (taken("2.0.1"), vec![said]));
+        listing.releases.push(ReleaseOffer::new(version("2.0.1"), Rollout::ALL_NODES));
+        assert_eq!(decide(&listing, &running), (chosen("2.0.1"), vec![message]));
     }
 }

@@ -9,25 +9,24 @@ use serde_json::Value;
 use super::{archive::InvalidArchive, rollout::InvalidShare};
 
 /// Fields of a document that this version of lockkeeper does not know.
-pub(super) type Others = BTreeMap<String, Value>;
+pub(super) type UnknownFields = BTreeMap<String, Value>;
 
 /// Why a channel document is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum DocumentError {
     /// The document is not JSON of the expected structure.
     #[error("cannot be parsed: {0}")]
-    Shape(#[from] serde_json::Error),
+    Malformed(#[from] serde_json::Error),
     /// The document has an unsupported schema version.
-    #[error("schema version {found} is not supported; this version of lockkeeper supports {known}")]
-    Schema {
-        found: u32,
-        known: u32,
-    },
+    #[error(
+        "schema version {found} is not supported; this version of lockkeeper supports {supported}"
+    )]
+    Schema { found: u32, supported: u32 },
     /// The document has an unknown field, which could be a condition that must not be ignored.
-    #[error("{place} has the field \"{field}\", which this version of lockkeeper does not know")]
-    Unknown {
+    #[error("{location} has the field \"{field}\", which this version of lockkeeper does not know")]
+    UnknownField {
         /// The part of the document that contains the unknown field: `release 2026.9.0`.
-        place: String,
+        location: String,
         field: String,
     },
     #[error(transparent)]
@@ -38,13 +37,13 @@ pub enum DocumentError {
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidValue {
     #[error("the listing is for channel {found:?}, not {expected:?}")]
-    OtherChannel { found: String, expected: String },
+    WrongChannel { found: String, expected: String },
     #[error("the rollout of {release}: {source}")]
     Rollout { release: Version, source: InvalidShare },
     #[error("release {0} is listed twice")]
     DuplicateRelease(Version),
     #[error("the document describes release {found}, not {expected}")]
-    OtherRelease { found: Version, expected: Version },
+    WrongRelease { found: Version, expected: Version },
     #[error("the release has two sets for {system}")]
     DuplicateSet { system: String },
     #[error("the release has more than {limit} container images")]
@@ -99,38 +98,41 @@ pub enum InvalidIndex {
     #[error("has an unknown format")]
     Format,
     #[error("has too many chunks, or none")]
-    PieceCount,
+    ChunkCount,
     #[error("does not have the length that its header implies")]
     Length,
     #[error("has a chunk that is too long or empty")]
-    PieceLength,
+    ChunkLength,
     #[error("lists its chunks in a different order than the image")]
     Order,
     #[error("has more than {limit} chunk positions")]
-    TooManyPlaces { limit: usize },
+    TooManyPlacements { limit: usize },
     #[error("has a chunk that is not in the image")]
-    UnusedPiece,
+    UnusedChunk,
     #[error("lists a chunk twice")]
-    DuplicatePiece,
+    DuplicateChunk,
 }
 
 /// Deserializes a JSON document without validating its values.
-pub(super) fn read<T: DeserializeOwned>(text: &[u8]) -> Result<T, DocumentError> {
+pub(super) fn parse_json<T: DeserializeOwned>(text: &[u8]) -> Result<T, DocumentError> {
     Ok(serde_json::from_slice(text)?)
 }
 
 /// Rejects a document whose schema version is not the supported one.
-pub(super) fn schema(found: u32, known: u32) -> Result<(), DocumentError> {
-    if found == known { Ok(()) } else { Err(DocumentError::Schema { found, known }) }
+pub(super) fn check_schema(found: u32, supported: u32) -> Result<(), DocumentError> {
+    if found == supported { Ok(()) } else { Err(DocumentError::Schema { found, supported }) }
 }
 
 /// Rejects unknown fields, because they could be conditions. Fields that start with `x-` are
 /// comments and are ignored.
-pub(super) fn known(place: &str, others: &Others) -> Result<(), DocumentError> {
-    match others.keys().find(|name| !name.starts_with("x-")) {
+pub(super) fn reject_unknown_fields(
+    location: &str,
+    unknown_fields: &UnknownFields,
+) -> Result<(), DocumentError> {
+    match unknown_fields.keys().find(|name| !name.starts_with("x-")) {
         None => Ok(()),
         Some(field) => {
-            Err(DocumentError::Unknown { place: place.to_owned(), field: field.clone() })
+            Err(DocumentError::UnknownField { location: location.to_owned(), field: field.clone() })
         }
     }
 }

@@ -11,30 +11,30 @@ use serde_json::Value;
 use super::document::{DocumentError, InvalidValue};
 
 /// The maximum number of releases, and of edges, in an update graph.
-const MOST: usize = 100_000;
+const MAX_GRAPH_SIZE: usize = 100_000;
 
 /// Releases and the update edges between them. The rest of the server's response is ignored,
 /// including `conditionalEdges`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Graph {
-    nodes: Vec<Release>,
+pub struct UpdateGraph {
+    nodes: Vec<GraphNode>,
     edges: Vec<(usize, usize)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-struct Release {
+struct GraphNode {
     version: String,
     #[serde(default)]
     metadata: Value,
 }
 
-impl Graph {
+impl UpdateGraph {
     /// Parses and validates the response of a Cincinnati server.
     pub fn parse(text: &[u8]) -> Result<Self, DocumentError> {
         let graph: Self = serde_json::from_slice(text)?;
         let Self { nodes, edges } = &graph;
-        if nodes.len() > MOST || edges.len() > MOST {
-            return Err(InvalidValue::GraphTooLarge { limit: MOST }.into());
+        if nodes.len() > MAX_GRAPH_SIZE || edges.len() > MAX_GRAPH_SIZE {
+            return Err(InvalidValue::GraphTooLarge { limit: MAX_GRAPH_SIZE }.into());
         }
         let outside =
             |(from, to): &&(usize, usize)| nodes.get(*from).is_none() || nodes.get(*to).is_none();
@@ -51,42 +51,48 @@ impl Graph {
     /// Returns the releases that `current` has an edge to, or the entry points if the node runs no
     /// release yet. Versions that are not semantic versions are ignored.
     #[must_use]
-    pub fn next(&self, current: Option<&Version>) -> BTreeSet<Version> {
-        let Some(current) = current else { return self.beginnings() };
-        let ways =
-            self.edges.iter().filter(|(from, _)| self.version(*from).as_ref() == Some(current));
-        ways.filter_map(|(_, to)| self.version(*to)).collect()
+    pub fn next_releases(&self, current: Option<&Version>) -> BTreeSet<Version> {
+        let Some(current) = current else { return self.entry_points() };
+        let outgoing =
+            self.edges.iter().filter(|(from, _)| self.version_at(*from).as_ref() == Some(current));
+        outgoing.filter_map(|(_, to)| self.version_at(*to)).collect()
     }
 
     /// Returns the releases that a node without a release may start with. A release without any
     /// edge is held back, unless it is the oldest, which no edge can lead to. Dead ends are
     /// excluded, and so is a release without an outgoing edge if a newer release is offered.
-    fn beginnings(&self) -> BTreeSet<Version> {
-        let versions: Vec<_> = (0..self.nodes.len()).map(|at| self.version(at)).collect();
-        let is_way = |(from, to): &&(usize, usize)| {
+    fn entry_points(&self) -> BTreeSet<Version> {
+        let versions: Vec<_> = (0..self.nodes.len()).map(|at| self.version_at(at)).collect();
+        let is_usable_edge = |(from, to): &&(usize, usize)| {
             from != to && versions[*from].is_some() && versions[*to].is_some()
         };
-        let ways = || self.edges.iter().filter(is_way);
-        let leads_on: BTreeSet<usize> = ways().map(|(from, _)| *from).collect();
-        let reached: BTreeSet<usize> = ways().map(|(_, to)| *to).collect();
-        let known = versions.iter().enumerate().filter_map(|(at, one)| Some((one.as_ref()?, at)));
+        let usable_edges = || self.edges.iter().filter(is_usable_edge);
+        let has_outgoing: BTreeSet<usize> = usable_edges().map(|(from, _)| *from).collect();
+        let has_incoming: BTreeSet<usize> = usable_edges().map(|(_, to)| *to).collect();
+        let known =
+            versions.iter().enumerate().filter_map(|(at, version)| Some((version.as_ref()?, at)));
         let known: BTreeMap<&Version, usize> = known.collect();
         let oldest = known.values().next().copied();
-        let offered =
-            |at: &&usize| leads_on.contains(at) || reached.contains(at) || Some(**at) == oldest;
-        let newest = known.values().rfind(offered).copied();
-        let good = |at: &usize| {
-            (leads_on.contains(at) || Some(*at) == newest) && !self.nodes[*at].is_dead_end()
+        let offered = |at: &&usize| {
+            has_outgoing.contains(at) || has_incoming.contains(at) || Some(**at) == oldest
         };
-        known.iter().filter(|(_, at)| good(at)).map(|(version, _)| (*version).clone()).collect()
+        let newest = known.values().rfind(offered).copied();
+        let is_entry_point = |at: &usize| {
+            (has_outgoing.contains(at) || Some(*at) == newest) && !self.nodes[*at].is_dead_end()
+        };
+        known
+            .iter()
+            .filter(|(_, at)| is_entry_point(at))
+            .map(|(version, _)| (*version).clone())
+            .collect()
     }
 
-    fn version(&self, at: usize) -> Option<Version> {
+    fn version_at(&self, at: usize) -> Option<Version> {
         Version::parse(&self.nodes[at].version).ok()
     }
 }
 
-impl Release {
+impl GraphNode {
     /// Returns whether Fedora's server marks the release as a dead end. Edges may still lead to
     /// such a release.
     fn is_dead_end(&self) -> bool {
@@ -112,21 +118,25 @@ mod tests {
 
     fn next(current: Option<&str>) -> Vec<String> {
         let current = current.map(|text| Version::parse(text).unwrap());
-        let found = Graph::parse(GRAPH.as_bytes()).unwrap().next(current.as_ref());
+        let found = UpdateGraph::parse(GRAPH.as_bytes()).unwrap().next_releases(current.as_ref());
         found.iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn a_release_leads_where_the_graph_says_and_no_further() {
+    fn next_releases_follow_direct_edges_only() {
         assert_eq!(next(Some("1.0.0")), ["1.1.0"]);
         assert_eq!(next(Some("1.1.0")), ["2.0.0"]);
         assert_eq!(next(Some("2.0.0")), Vec::<String>::new());
-        assert_eq!(next(Some("3.0.0")), Vec::<String>::new(), "the graph does not have this release");
+        assert_eq!(
+            next(Some("3.0.0")),
+            Vec::<String>::new(),
+            "the graph does not have this release"
+        );
         assert_eq!(next(None), ["1.0.0", "1.1.0", "2.0.0"]);
     }
 
     #[test]
-    fn a_new_machine_begins_with_what_leads_on_and_not_with_what_is_held_back() {
+    fn entry_points_exclude_held_back_and_dead_end_releases() {
         for (nodes, edges, good) in [
             ("1.0.0", "", "1.0.0"),
             ("1.0.0 1.1.0", "", "1.0.0"),
@@ -143,14 +153,14 @@ mod tests {
             };
             let listed: Vec<String> = nodes.split_whitespace().map(node).collect();
             let text = format!(r#"{{"nodes": [{}], "edges": [{edges}]}}"#, listed.join(","));
-            let found = Graph::parse(text.as_bytes()).unwrap().next(None);
+            let found = UpdateGraph::parse(text.as_bytes()).unwrap().next_releases(None);
             let found: Vec<String> = found.iter().map(ToString::to_string).collect();
             assert_eq!(found.join(" "), good, "{nodes}: {edges}");
         }
     }
 
     #[test]
-    fn what_is_no_graph_is_refused() {
+    fn invalid_graphs_are_rejected() {
         for (text, why) in [
             ("[]", "cannot be parsed"),
             (r#"{"nodes": [], "edges": [[0, 1]]}"#, "from 0 to 1, but only 0 releases"),
@@ -158,8 +168,8 @@ mod tests {
             (r#"{"nodes": [{"version": "1"}, {"version": "1"}], "edges": []}"#, "a release twice"),
             (r#"{"kind": "missing_params", "value": "x"}"#, "cannot be parsed"),
         ] {
-            let said = Graph::parse(text.as_bytes()).unwrap_err().to_string();
-            assert!(said.contains(why), "{said}");
+            let message = UpdateGraph::parse(text.as_bytes()).unwrap_err().to_string();
+            assert!(message.contains(why), "{message}");
         }
     }
 }

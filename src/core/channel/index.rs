@@ -19,128 +19,128 @@
 use super::document::{DocumentError, InvalidIndex, InvalidValue};
 
 /// The minimum chunk size in bytes. Only the last chunk of an image may be smaller.
-pub const SHORTEST: usize = 4 * 1024;
+pub const MIN_CHUNK_SIZE: usize = 4 * 1024;
 /// The average chunk size in bytes that the chunker aims for.
-pub const AVERAGE: usize = 16 * 1024;
+pub const AVERAGE_CHUNK_SIZE: usize = 16 * 1024;
 /// The maximum chunk size in bytes, before compression.
-pub const LONGEST: usize = 64 * 1024;
+pub const MAX_CHUNK_SIZE: usize = 64 * 1024;
 /// The maximum size of a compressed chunk in bytes. Incompressible data grows slightly.
-pub(crate) const LONGEST_PACKED: usize = LONGEST + 1024;
+pub(crate) const MAX_COMPRESSED_CHUNK_SIZE: usize = MAX_CHUNK_SIZE + 1024;
 /// The maximum number of chunks in one image, counting repeats. That is 16 GiB at the average chunk
 /// size.
-pub const MOST: usize = 1 << 20;
+pub const MAX_PLACEMENTS: usize = 1 << 20;
 
 const MAGIC: &[u8; 8] = b"LKPIECE1";
-const HEAD: usize = MAGIC.len() + 8;
-const ROW: usize = 40;
+const HEADER_SIZE: usize = MAGIC.len() + 8;
+const CHUNK_ENTRY_SIZE: usize = 40;
 
 /// The index entry of one chunk of a system image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct Chunk {
     /// The BLAKE3 digest of the uncompressed chunk.
     pub digest: [u8; 32],
     /// The chunk's uncompressed length in bytes.
     pub length: u32,
     /// The chunk's length in the data file, in bytes.
-    pub packed: u32,
+    pub compressed_length: u32,
     /// The chunk's byte offset in the data file.
     pub offset: u64,
 }
 
 /// The chunks of one system image, numbered in the order of the data file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Index {
-    pieces: Vec<Piece>,
+pub struct ChunkIndex {
+    chunks: Vec<Chunk>,
     /// The chunk numbers in image order. A chunk may occur several times.
-    places: Vec<u32>,
+    placements: Vec<u32>,
     /// The chunk numbers sorted by digest, for binary search.
     sorted: Vec<u32>,
     size: u64,
 }
 
-impl Index {
+impl ChunkIndex {
     /// Parses a binary chunk index.
     ///
     /// # Errors
     /// Fails if the index is malformed, too large or not in its canonical encoding.
-    pub fn parse(text: &[u8]) -> Result<Self, DocumentError> {
-        Ok(Self::decode(text).map_err(InvalidValue::Index)?)
+    pub fn parse(bytes: &[u8]) -> Result<Self, DocumentError> {
+        Ok(Self::decode(bytes).map_err(InvalidValue::Index)?)
     }
 
-    fn decode(text: &[u8]) -> Result<Self, InvalidIndex> {
-        let (head, rest) = text.split_at_checked(HEAD).ok_or(InvalidIndex::Truncated)?;
+    fn decode(bytes: &[u8]) -> Result<Self, InvalidIndex> {
+        let (head, rest) = bytes.split_at_checked(HEADER_SIZE).ok_or(InvalidIndex::Truncated)?;
         let numbers = head.strip_prefix(MAGIC).ok_or(InvalidIndex::Format)?;
-        let (count, places) = (number(&numbers[..4]), number(&numbers[4..]));
+        let (count, places) = (read_be_u32(&numbers[..4]), read_be_u32(&numbers[4..]));
         let (count, places) = (count as usize, places as usize);
-        if places > MOST || count > places || count == 0 {
-            return Err(InvalidIndex::PieceCount);
+        if places > MAX_PLACEMENTS || count > places || count == 0 {
+            return Err(InvalidIndex::ChunkCount);
         }
-        if rest.len() != count * ROW + places * 4 {
+        if rest.len() != count * CHUNK_ENTRY_SIZE + places * 4 {
             return Err(InvalidIndex::Length);
         }
-        let (rows, order) = rest.split_at(count * ROW);
-        let mut made = Builder::default();
-        for row in rows.chunks_exact(ROW) {
+        let (rows, order) = rest.split_at(count * CHUNK_ENTRY_SIZE);
+        let mut builder = ChunkIndexBuilder::default();
+        for row in rows.chunks_exact(CHUNK_ENTRY_SIZE) {
             let mut digest = [0; 32];
             digest.copy_from_slice(&row[..32]);
-            let (length, packed) = (number(&row[32..36]), number(&row[36..]));
-            made.add(digest, length, packed)?;
+            let (length, compressed_length) = (read_be_u32(&row[32..36]), read_be_u32(&row[36..]));
+            builder.add_chunk(digest, length, compressed_length)?;
         }
         for place in order.chunks_exact(4) {
-            made.place(number(place))?;
+            builder.place_chunk(read_be_u32(place))?;
         }
-        made.build()
+        builder.build()
     }
 
     /// Serializes the index in its binary format.
     #[must_use]
-    pub fn write(&self) -> Vec<u8> {
-        let mut text = MAGIC.to_vec();
-        for count in [self.pieces.len(), self.places.len()] {
-            text.extend(u32::try_from(count).unwrap_or(u32::MAX).to_be_bytes());
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        for count in [self.chunks.len(), self.placements.len()] {
+            bytes.extend(u32::try_from(count).unwrap_or(u32::MAX).to_be_bytes());
         }
-        for piece in &self.pieces {
-            text.extend(piece.digest);
-            text.extend(piece.length.to_be_bytes());
-            text.extend(piece.packed.to_be_bytes());
+        for chunk in &self.chunks {
+            bytes.extend(chunk.digest);
+            bytes.extend(chunk.length.to_be_bytes());
+            bytes.extend(chunk.compressed_length.to_be_bytes());
         }
-        text.extend(self.places.iter().flat_map(|place| place.to_be_bytes()));
-        text
+        bytes.extend(self.placements.iter().flat_map(|place| place.to_be_bytes()));
+        bytes
     }
 
     /// Returns the size of the image in bytes.
     #[must_use]
-    pub const fn size(&self) -> u64 {
+    pub const fn image_size(&self) -> u64 {
         self.size
     }
 
     /// Returns the size of the compressed data file in bytes.
     #[must_use]
-    pub fn packed_size(&self) -> u64 {
-        self.pieces.last().map_or(0, |last| last.offset + u64::from(last.packed))
+    pub fn data_file_size(&self) -> u64 {
+        self.chunks.last().map_or(0, |last| last.offset + u64::from(last.compressed_length))
     }
 
     /// Returns the distinct chunks, indexed by chunk number.
     #[must_use]
-    pub fn pieces(&self) -> &[Piece] {
-        &self.pieces
+    pub fn chunks(&self) -> &[Chunk] {
+        &self.chunks
     }
 
     /// Returns the number of the chunk with the given digest.
     #[must_use]
-    pub fn find(&self, digest: &[u8; 32]) -> Option<u32> {
-        let key = |number: &u32| self.pieces[*number as usize].digest;
+    pub fn find_chunk(&self, digest: &[u8; 32]) -> Option<u32> {
+        let key = |number: &u32| self.chunks[*number as usize].digest;
         let at = self.sorted.binary_search_by_key(digest, key).ok()?;
         Some(self.sorted[at])
     }
 
     /// Returns the layout of the image from start to end, as pairs of chunk number and byte offset
     /// in the image.
-    pub fn places(&self) -> impl Iterator<Item = (u32, u64)> {
+    pub fn placements(&self) -> impl Iterator<Item = (u32, u64)> {
         let mut at = 0;
-        self.places.iter().map(move |number| {
+        self.placements.iter().map(move |number| {
             let here = at;
-            at += u64::from(self.pieces[*number as usize].length);
+            at += u64::from(self.chunks[*number as usize].length);
             (*number, here)
         })
     }
@@ -148,26 +148,31 @@ impl Index {
 
 /// Builds a [`ChunkIndex`] chunk by chunk.
 #[derive(Debug, Default)]
-pub struct Builder {
-    pieces: Vec<Piece>,
-    places: Vec<u32>,
+pub struct ChunkIndexBuilder {
+    chunks: Vec<Chunk>,
+    placements: Vec<u32>,
     /// The number of distinct chunks that have been placed in the image so far.
     placed: u32,
-    packed: u64,
+    data_file_size: u64,
     size: u64,
 }
 
-impl Builder {
+impl ChunkIndexBuilder {
     /// Appends a chunk to the data file's layout and returns the chunk's number. Fails if the chunk
     /// is empty or too long.
-    pub fn add(&mut self, digest: [u8; 32], length: u32, packed: u32) -> Result<u32, InvalidIndex> {
-        let fits = |length: u32, most: usize| length > 0 && length as usize <= most;
-        if !fits(length, LONGEST) || !fits(packed, LONGEST_PACKED) {
-            return Err(InvalidIndex::PieceLength);
+    pub fn add_chunk(
+        &mut self,
+        digest: [u8; 32],
+        length: u32,
+        compressed_length: u32,
+    ) -> Result<u32, InvalidIndex> {
+        let fits = |length: u32, max: usize| length > 0 && length as usize <= max;
+        if !fits(length, MAX_CHUNK_SIZE) || !fits(compressed_length, MAX_COMPRESSED_CHUNK_SIZE) {
+            return Err(InvalidIndex::ChunkLength);
         }
-        let number = u32::try_from(self.pieces.len()).map_err(|_| InvalidIndex::PieceCount)?;
-        self.pieces.push(Piece { digest, length, packed, offset: self.packed });
-        self.packed += u64::from(packed);
+        let number = u32::try_from(self.chunks.len()).map_err(|_| InvalidIndex::ChunkCount)?;
+        self.chunks.push(Chunk { digest, length, compressed_length, offset: self.data_file_size });
+        self.data_file_size += u64::from(compressed_length);
         Ok(number)
     }
 
@@ -176,91 +181,91 @@ impl Builder {
     /// # Errors
     /// Fails if the chunk does not exist, if a chunk with a lower number has not been placed yet,
     /// or if the image has too many chunks.
-    pub fn place(&mut self, number: u32) -> Result<(), InvalidIndex> {
-        let Some(piece) = self.pieces.get(number as usize).filter(|_| number <= self.placed) else {
+    pub fn place_chunk(&mut self, number: u32) -> Result<(), InvalidIndex> {
+        let Some(chunk) = self.chunks.get(number as usize).filter(|_| number <= self.placed) else {
             return Err(InvalidIndex::Order);
         };
-        if self.places.len() >= MOST {
-            return Err(InvalidIndex::TooManyPlaces { limit: MOST });
+        if self.placements.len() >= MAX_PLACEMENTS {
+            return Err(InvalidIndex::TooManyPlacements { limit: MAX_PLACEMENTS });
         }
         self.placed += u32::from(number == self.placed);
-        self.size += u64::from(piece.length);
-        self.places.push(number);
+        self.size += u64::from(chunk.length);
+        self.placements.push(number);
         Ok(())
     }
 
     /// Finishes the chunk index. Fails if it is empty, or if a chunk is duplicated or not used in
     /// the image.
-    pub fn build(self) -> Result<Index, InvalidIndex> {
-        let Self { pieces, places, placed, size, .. } = self;
+    pub fn build(self) -> Result<ChunkIndex, InvalidIndex> {
+        let Self { chunks: pieces, placements: places, placed, size, .. } = self;
         if places.is_empty() || placed as usize != pieces.len() {
-            return Err(InvalidIndex::UnusedPiece);
+            return Err(InvalidIndex::UnusedChunk);
         }
         let mut sorted: Vec<u32> = (0..placed).collect();
         sorted.sort_unstable_by_key(|number| pieces[*number as usize].digest);
         let twice =
             |pair: &[u32]| pieces[pair[0] as usize].digest == pieces[pair[1] as usize].digest;
         if sorted.windows(2).any(twice) {
-            return Err(InvalidIndex::DuplicatePiece);
+            return Err(InvalidIndex::DuplicateChunk);
         }
-        Ok(Index { pieces, places, sorted, size })
+        Ok(ChunkIndex { chunks: pieces, placements: places, sorted, size })
     }
 }
 
 /// Decodes four big-endian bytes.
-fn number(bytes: &[u8]) -> u32 {
+fn read_be_u32(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0, |number, byte| (number << 8) | u32::from(*byte))
 }
 
 /// Collapses ascending numbers into half-open ranges: `[1, 2, 5]` becomes `[(1, 3), (5, 6)]`.
 #[must_use]
-pub fn runs(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
-    let mut runs: Vec<(u32, u32)> = Vec::new();
+pub fn collapse_into_ranges(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32, u32)> {
+    let mut ranges: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
-        match runs.last_mut() {
+        match ranges.last_mut() {
             Some((_, end)) if *end == number => *end += 1,
-            _ => runs.push((number, number + 1)),
+            _ => ranges.push((number, number + 1)),
         }
     }
-    runs
+    ranges
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn index() -> Index {
-        let mut made = Builder::default();
+    fn index() -> ChunkIndex {
+        let mut builder = ChunkIndexBuilder::default();
         for (seed, length) in [(7, 5000), (3, 70), (9, 4096)] {
-            made.add([seed; 32], length, length / 2).unwrap();
+            builder.add_chunk([seed; 32], length, length / 2).unwrap();
         }
         for number in [0, 1, 0, 2, 1] {
-            made.place(number).unwrap();
+            builder.place_chunk(number).unwrap();
         }
-        made.build().unwrap()
+        builder.build().unwrap()
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn index_round_trips() {
         let index = index();
-        assert_eq!(Index::parse(&index.write()).unwrap(), index);
-        assert_eq!((index.size(), index.packed_size()), (14236, 4583));
-        let places: Vec<_> = index.places().collect();
+        assert_eq!(ChunkIndex::parse(&index.to_bytes()).unwrap(), index);
+        assert_eq!((index.image_size(), index.data_file_size()), (14236, 4583));
+        let places: Vec<_> = index.placements().collect();
         assert_eq!(places, [(0, 0), (1, 5000), (0, 5070), (2, 10070), (1, 14166)]);
-        assert_eq!(index.pieces()[2].offset, 2535);
-        assert_eq!((index.find(&[3; 32]), index.find(&[4; 32])), (Some(1), None));
+        assert_eq!(index.chunks()[2].offset, 2535);
+        assert_eq!((index.find_chunk(&[3; 32]), index.find_chunk(&[4; 32])), (Some(1), None));
     }
 
     #[test]
-    fn a_thing_can_be_said_in_one_way_only() {
+    fn malformed_and_non_canonical_indexes_are_rejected() {
         type Change<'a> = &'a dyn Fn(&mut Vec<u8>);
-        let good = index().write();
+        let good = index().to_bytes();
         let refused = |change: Change<'_>| {
             let mut text = good.clone();
             change(&mut text);
-            Index::parse(&text).unwrap_err().to_string()
+            ChunkIndex::parse(&text).unwrap_err().to_string()
         };
-        let order = HEAD + 3 * ROW;
+        let order = HEADER_SIZE + 3 * CHUNK_ENTRY_SIZE;
         let cases: [(Change<'_>, &str); 11] = [
             (&|text| text.truncate(10), "too short"),
             (&|text| text[7] = b'2', "unknown format"),
@@ -268,21 +273,27 @@ mod tests {
             (&|text| text.truncate(order), "does not have the length"),
             (&|text| text[8..12].copy_from_slice(&9_u32.to_be_bytes()), "too many chunks"),
             (&|text| text[12] = 0xff, "too many chunks"),
-            (&|text| text[HEAD + 33] = 0xff, "too long or empty"),
-            (&|text| text[HEAD + 36..HEAD + 40].fill(0), "too long or empty"),
-            (&|text| text[HEAD + ROW..HEAD + ROW + 32].fill(7), "a chunk twice"),
+            (&|text| text[HEADER_SIZE + 33] = 0xff, "too long or empty"),
+            (&|text| text[HEADER_SIZE + 36..HEADER_SIZE + 40].fill(0), "too long or empty"),
+            (
+                &|text| {
+                    text[HEADER_SIZE + CHUNK_ENTRY_SIZE..HEADER_SIZE + CHUNK_ENTRY_SIZE + 32]
+                        .fill(7)
+                },
+                "a chunk twice",
+            ),
             (&|text| text[order + 3] = 1, "different order"),
             (&|text| text[order + 15] = 1, "that is not in the image"),
         ];
         for (change, why) in cases {
-            let said = refused(change);
-            assert!(said.contains(why), "{said}: {why}");
+            let message = refused(change);
+            assert!(message.contains(why), "{message}: {why}");
         }
     }
 
     #[test]
-    fn neighbours_are_one_run() {
-        assert_eq!(runs([1, 2, 5]), [(1, 3), (5, 6)]);
-        assert_eq!(runs([]), []);
+    fn consecutive_numbers_form_one_range() {
+        assert_eq!(collapse_into_ranges([1, 2, 5]), [(1, 3), (5, 6)]);
+        assert_eq!(collapse_into_ranges([]), []);
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    document::{self, DocumentError, InvalidValue, Others},
+    document::{self, DocumentError, InvalidValue, UnknownFields},
     rollout::Rollout,
 };
 
@@ -18,7 +18,7 @@ pub const SCHEMA: u32 = 1;
 
 /// The releases that a channel offers, with their rollouts and conditions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Listing {
+pub struct ChannelListing {
     /// The format version, always [`SCHEMA`].
     pub schema: u32,
     /// The channel's name: `stable`.
@@ -27,14 +27,14 @@ pub struct Listing {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub poll_seconds: Option<u64>,
     /// The channel's releases, in any order.
-    pub releases: Vec<Offer>,
+    pub releases: Vec<ReleaseOffer>,
     #[serde(flatten)]
-    others: Others,
+    unknown_fields: UnknownFields,
 }
 
 /// A release's entry in a channel listing: its rollout and the conditions for installing it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Offer {
+pub struct ReleaseOffer {
     pub version: Version,
     /// Which fraction of the nodes is offered the release, and when.
     pub rollout: Rollout,
@@ -50,7 +50,7 @@ pub struct Offer {
     /// Whether nodes that run this release roll back after its recall, and to which release.
     /// Version 0.1 agents ignore the field as a comment.
     #[serde(rename = "x-back-to", default, skip_serializing_if = "Option::is_none")]
-    pub back: Option<Back>,
+    pub recall_action: Option<RecallAction>,
     /// Legacy flag for version 0.1 agents, which roll back to this release from any newer recalled
     /// release. Newer agents use [`ChannelListing::rollback_target`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -65,10 +65,10 @@ pub struct Offer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
     #[serde(flatten)]
-    others: Others,
+    unknown_fields: UnknownFields,
 }
 
-impl Offer {
+impl ReleaseOffer {
     /// Creates an offer with no conditions other than its rollout.
     #[must_use]
     pub fn new(version: Version, rollout: Rollout) -> Self {
@@ -78,24 +78,24 @@ impl Offer {
             barrier: None,
             dead_end: None,
             recalled: None,
-            back: None,
+            recall_action: None,
             downgrade: false,
             from: None,
             min_agent: None,
             expires: None,
-            others: Others::new(),
+            unknown_fields: UnknownFields::new(),
         }
     }
 
     /// Returns the reason why nodes must run this release before a later one, if it is a barrier. A
     /// recalled release is never a barrier.
     #[must_use]
-    pub fn holds(&self) -> Option<&str> {
+    pub fn active_barrier(&self) -> Option<&str> {
         self.barrier.as_deref().filter(|_| self.recalled.is_none())
     }
 }
 
-impl Listing {
+impl ChannelListing {
     /// Creates a listing without releases.
     #[must_use]
     pub fn new(channel: &str) -> Self {
@@ -104,24 +104,27 @@ impl Listing {
             channel: channel.to_owned(),
             poll_seconds: None,
             releases: Vec::new(),
-            others: Others::new(),
+            unknown_fields: UnknownFields::new(),
         }
     }
 
     /// Parses and validates the listing of `channel`. A single unknown field rejects the whole
     /// listing, because skipping one release could let a node bypass a barrier.
     pub fn parse(text: &[u8], channel: &str) -> Result<Self, DocumentError> {
-        let listing: Self = document::read(text)?;
-        document::schema(listing.schema, SCHEMA)?;
-        document::known("the listing", &listing.others)?;
+        let listing: Self = document::parse_json(text)?;
+        document::check_schema(listing.schema, SCHEMA)?;
+        document::reject_unknown_fields("the listing", &listing.unknown_fields)?;
         if listing.channel != channel {
             let (found, expected) = (listing.channel, channel.to_owned());
-            return Err(InvalidValue::OtherChannel { found, expected }.into());
+            return Err(InvalidValue::WrongChannel { found, expected }.into());
         }
         let mut seen = BTreeSet::new();
         for offer in &listing.releases {
-            document::known(&format!("release {}", offer.version), &offer.others)?;
-            if let Err(source) = offer.rollout.check() {
+            document::reject_unknown_fields(
+                &format!("release {}", offer.version),
+                &offer.unknown_fields,
+            )?;
+            if let Err(source) = offer.rollout.validate() {
                 return Err(InvalidValue::Rollout { release: offer.version.clone(), source }.into());
             }
             if !seen.insert(&offer.version) {
@@ -133,11 +136,11 @@ impl Listing {
 
     /// Returns the offer for the release with the given version.
     #[must_use]
-    pub fn offer(&self, version: &Version) -> Option<&Offer> {
+    pub fn offer(&self, version: &Version) -> Option<&ReleaseOffer> {
         self.releases.iter().find(|offer| offer.version == *version)
     }
 
-    pub(crate) fn offer_mut(&mut self, version: &Version) -> Option<&mut Offer> {
+    pub(crate) fn offer_mut(&mut self, version: &Version) -> Option<&mut ReleaseOffer> {
         self.releases.iter_mut().find(|offer| offer.version == *version)
     }
 }
@@ -145,26 +148,26 @@ impl Listing {
 /// The action that nodes take when the release that they run is recalled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Value", into = "String")]
-pub enum Back {
+pub enum RecallAction {
     /// Roll back to the given older release.
-    #[serde(rename = "To")] To(Version),
+    RollBackTo(Version),
     /// Stay on the recalled release until a newer one is offered.
     Stay,
 }
 
 /// Any value that is not a version string means [`RecallAction::Stay`].
-impl From<Value> for Back {
+impl From<Value> for RecallAction {
     fn from(value: Value) -> Self {
         let version = value.as_str().and_then(|text| Version::parse(text).ok());
-        version.map_or(Self::Stay, Self::To)
+        version.map_or(Self::Stay, Self::RollBackTo)
     }
 }
 
-impl From<Back> for String {
-    fn from(back: Back) -> Self {
-        match back {
-            Back::To(version) => version.to_string(),
-            Back::Stay => "stay".to_owned(),
+impl From<RecallAction> for String {
+    fn from(action: RecallAction) -> Self {
+        match action {
+            RecallAction::RollBackTo(version) => version.to_string(),
+            RecallAction::Stay => "stay".to_owned(),
         }
     }
 }
@@ -173,13 +176,13 @@ impl From<Back> for String {
 mod tests {
     use super::*;
 
-    fn listing() -> Listing {
-        let mut listing = Listing::new("stable");
-        listing.releases.push(Offer::new(Version::new(2026, 9, 0), Rollout::EVERYBODY));
+    fn listing() -> ChannelListing {
+        let mut listing = ChannelListing::new("stable");
+        listing.releases.push(ReleaseOffer::new(Version::new(2026, 9, 0), Rollout::ALL_NODES));
         listing
     }
 
-    fn refused(change: impl FnOnce(&mut String, &mut Listing)) -> String {
+    fn parse_error_after(change: impl FnOnce(&mut String, &mut ChannelListing)) -> String {
         let mut listing = listing();
         let mut text = serde_json::to_string(&listing).unwrap();
         let before = text.clone();
@@ -187,30 +190,35 @@ mod tests {
         if text == before {
             text = serde_json::to_string(&listing).unwrap();
         }
-        Listing::parse(text.as_bytes(), "stable").unwrap_err().to_string()
+        ChannelListing::parse(text.as_bytes(), "stable").unwrap_err().to_string()
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn listing_round_trips() {
         let text = serde_json::to_string(&listing()).unwrap();
-        assert_eq!(Listing::parse(text.as_bytes(), "stable").unwrap(), listing());
+        assert_eq!(ChannelListing::parse(text.as_bytes(), "stable").unwrap(), listing());
     }
 
     #[test]
-    fn what_is_not_understood_is_not_obeyed() {
+    fn unknown_fields_and_invalid_values_are_rejected() {
         assert_eq!(
-            refused(|text, _| *text = text.replace("\"rollout\"", "\"moon\":1,\"rollout\"")),
+            parse_error_after(
+                |text, _| *text = text.replace("\"rollout\"", "\"moon\":1,\"rollout\"")
+            ),
             "release 2026.9.0 has the field \"moon\", which this version of lockkeeper does not know"
         );
-        assert!(refused(|text, _| *text = text.replace("share", "phase")).contains("`phase`"));
-        let wrong = refused(|_, listing| listing.releases[0].rollout = Rollout::Share(1.5));
+        assert!(
+            parse_error_after(|text, _| *text = text.replace("share", "phase")).contains("`phase`")
+        );
+        let wrong =
+            parse_error_after(|_, listing| listing.releases[0].rollout = Rollout::Share(1.5));
         assert!(wrong.starts_with("the rollout of 2026.9.0: 1.5 is not a valid share"), "{wrong}");
         assert_eq!(
-            refused(|_, listing| listing.channel = "alpha".to_owned()),
+            parse_error_after(|_, listing| listing.channel = "alpha".to_owned()),
             "the listing is for channel \"alpha\", not \"stable\""
         );
         assert_eq!(
-            refused(|_, listing| listing.releases.push(listing.releases[0].clone())),
+            parse_error_after(|_, listing| listing.releases.push(listing.releases[0].clone())),
             "release 2026.9.0 is listed twice"
         );
     }

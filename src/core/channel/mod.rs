@@ -12,18 +12,18 @@
 
 pub mod allowed;
 pub mod archive;
-pub(crate) mod back;
 pub mod choose;
 mod document;
 pub mod edit;
-pub mod followed;
 pub mod graph;
 pub mod index;
 pub mod listing;
 pub mod omaha;
-pub mod paced;
+pub mod pacing;
 pub mod pins;
+pub(crate) mod recall;
 pub mod release;
+pub mod release_state;
 pub mod rollout;
 
 pub use document::{DocumentError, InvalidImage};

@@ -5,15 +5,15 @@ use std::{collections::BTreeMap, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{container_images::name::Tag, digest::is_sha256};
+use crate::{container_images::name::ImageTag, digest::is_sha256};
 
 /// The maximum number of container images that one release may pin.
-pub const MOST: usize = 10_000;
+pub const MAX_PINS: usize = 10_000;
 
 /// A container image name pinned to a digest: `registry.example.com/shop/web:1@sha256:…`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Pin {
+pub struct ImagePin {
     /// The image name with its tag, as containers refer to it: `registry.example.com/shop/web:1`.
     pub name: String,
     /// The digest of the image's manifest (OCI image specification, "Digests"): `sha256:` and 64
@@ -26,29 +26,29 @@ pub struct Pin {
 #[error("{0:?} is not a pinned image: write NAME:TAG@sha256:DIGEST")]
 pub struct InvalidPin(String);
 
-impl FromStr for Pin {
+impl FromStr for ImagePin {
     type Err = InvalidPin;
 
     fn from_str(text: &str) -> Result<Self, InvalidPin> {
-        let no = || InvalidPin(text.to_owned());
-        let (name, digest) = text.split_once('@').ok_or_else(no)?;
-        let digits = digest.strip_prefix("sha256:").is_some_and(is_sha256);
+        let invalid = || InvalidPin(text.to_owned());
+        let (name, digest) = text.split_once('@').ok_or_else(invalid)?;
+        let is_valid_digest = digest.strip_prefix("sha256:").is_some_and(is_sha256);
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-/:".contains(c);
         let tagged = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
-        let good = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        let is_valid_name = name.starts_with(|c: char| c.is_ascii_alphanumeric())
             && name.len() <= 400
             && name.chars().all(plain)
             && tagged
-            && Tag::of(name).is_some();
-        if digits && good {
+            && ImageTag::parse(name).is_some();
+        if is_valid_digest && is_valid_name {
             Ok(Self { name: name.to_owned(), digest: digest.to_owned() })
         } else {
-            Err(no())
+            Err(invalid())
         }
     }
 }
 
-impl TryFrom<String> for Pin {
+impl TryFrom<String> for ImagePin {
     type Error = InvalidPin;
 
     fn try_from(text: String) -> Result<Self, InvalidPin> {
@@ -56,30 +56,30 @@ impl TryFrom<String> for Pin {
     }
 }
 
-impl From<Pin> for String {
-    fn from(Pin { name, digest }: Pin) -> Self {
+impl From<ImagePin> for String {
+    fn from(ImagePin { name, digest }: ImagePin) -> Self {
         format!("{name}@{digest}")
     }
 }
 
 /// Which images a node may update its containers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Images {
+pub enum ImagePinPolicy {
     /// No channel restricts the images: each tag follows its registry.
     #[default]
     ByTag,
     /// Only the listed digests are allowed, by image name. Other images are not updated.
-    Only(BTreeMap<String, String>),
+    Pinned(BTreeMap<String, String>),
 }
 
-impl Images {
+impl ImagePinPolicy {
     /// Returns whether a pulled image may now be used under `name`. `digest` is set if the image
     /// was pulled by digest.
     #[must_use]
-    pub fn allow(&self, name: &str, digest: Option<&str>) -> bool {
+    pub fn allows_image(&self, name: &str, digest: Option<&str>) -> bool {
         match self {
             Self::ByTag => digest.is_none(),
-            Self::Only(pins) => digest.is_some() && pins.get(name).map(String::as_str) == digest,
+            Self::Pinned(pins) => digest.is_some() && pins.get(name).map(String::as_str) == digest,
         }
     }
 }
@@ -89,10 +89,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_a_name_with_a_tag_and_a_digest() {
+    fn pin_needs_a_name_a_tag_and_a_digest() {
         let hex = "0f".repeat(32);
         let text = format!("registry.example.com:5000/shop/web:1@sha256:{hex}");
-        let pin: Pin = text.parse().unwrap();
+        let pin: ImagePin = text.parse().unwrap();
         assert_eq!(pin.name, "registry.example.com:5000/shop/web:1");
         assert_eq!(String::from(pin), text);
         for wrong in [
@@ -106,24 +106,28 @@ mod tests {
             format!("localhost/web:1@sha256:{hex}"),
         ] {
             assert!(
-                wrong.parse::<Pin>().unwrap_err().to_string().contains("is not a pinned image"),
+                wrong
+                    .parse::<ImagePin>()
+                    .unwrap_err()
+                    .to_string()
+                    .contains("is not a pinned image"),
                 "{wrong}"
             );
         }
     }
 
     #[test]
-    fn only_what_a_release_names_is_taken_where_it_names_images() {
-        let only = Images::Only([("web:1".to_owned(), "sha256:a".to_owned())].into());
+    fn pinned_policy_allows_only_the_listed_digests() {
+        let only = ImagePinPolicy::Pinned([("web:1".to_owned(), "sha256:a".to_owned())].into());
         for (images, name, digest, expected) in [
-            (&Images::ByTag, "web:1", None, true),
-            (&Images::ByTag, "web:1", Some("sha256:a"), false),
+            (&ImagePinPolicy::ByTag, "web:1", None, true),
+            (&ImagePinPolicy::ByTag, "web:1", Some("sha256:a"), false),
             (&only, "web:1", Some("sha256:a"), true),
             (&only, "web:1", Some("sha256:b"), false),
             (&only, "web:1", None, false),
             (&only, "db:1", None, false),
         ] {
-            assert_eq!(images.allow(name, digest), expected, "{images:?} {name} {digest:?}");
+            assert_eq!(images.allows_image(name, digest), expected, "{images:?} {name} {digest:?}");
         }
     }
 }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     archive::{self, Archive},
-    document::{self, DocumentError, InvalidImage, InvalidValue, Others},
-    pins::{self, Pin},
+    document::{self, DocumentError, InvalidImage, InvalidValue, UnknownFields},
+    pins::{self, ImagePin},
 };
 use crate::{
     digest::is_sha256,
@@ -21,7 +21,7 @@ use crate::{
 pub const SCHEMA: u32 = 1;
 
 /// The maximum number of packages in one set, which is more than any distribution has.
-const MOST: usize = 200_000;
+const MAX_PACKAGES: usize = 200_000;
 
 /// How urgent a release is. Shown to administrators, for example by `explain`; nodes do not install
 /// urgent releases sooner.
@@ -40,7 +40,7 @@ pub enum Urgency {
 impl Urgency {
     /// Returns the urgency's lower-case name for display.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Low => "low",
             Self::Medium => "medium",
@@ -67,20 +67,20 @@ pub struct Release {
     pub urgency: Urgency,
     /// One set for each distribution and architecture. A node without a matching set installs
     /// nothing.
-    pub sets: Vec<Set>,
+    pub sets: Vec<ReleaseSet>,
     /// The container images that the release pins on all systems. `None` leaves container images
     /// unrestricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub images: Option<Vec<Pin>>,
+    pub images: Option<Vec<ImagePin>>,
     #[serde(flatten)]
-    others: Others,
+    unknown_fields: UnknownFields,
 }
 
 /// The contents of a release for one distribution and architecture: packages, a system image, or
 /// both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Set {
+pub struct ReleaseSet {
     /// The distribution's `ID` in os-release(5): `debian`.
     pub distribution: String,
     /// The distribution's `VERSION_CODENAME` in os-release(5): `bookworm`.
@@ -93,7 +93,7 @@ pub struct Set {
     /// Every package that may be installed, each with its only allowed version. A node updates the
     /// packages that it already has and installs their dependencies.
     #[serde(default)]
-    pub packages: Vec<Package>,
+    pub packages: Vec<ReleasePackage>,
     /// A complete system image. Nodes that are prepared for images install it instead of the
     /// packages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -103,7 +103,7 @@ pub struct Set {
 /// One exact package file in a release, identified by version and digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Package {
+pub struct ReleasePackage {
     /// The package name, without an architecture suffix.
     pub name: String,
     /// Architecture of the package: `amd64`, `all`.
@@ -115,7 +115,7 @@ pub struct Package {
     pub size: u64,
 }
 
-impl Package {
+impl ReleasePackage {
     /// Returns the package's `name:arch` key.
     #[must_use]
     pub fn key(&self) -> String {
@@ -125,7 +125,7 @@ impl Package {
 
 impl Release {
     #[must_use]
-    pub fn new(version: Version, created: Timestamp, sets: Vec<Set>) -> Self {
+    pub fn new(version: Version, created: Timestamp, sets: Vec<ReleaseSet>) -> Self {
         Self {
             schema: SCHEMA,
             version,
@@ -134,36 +134,36 @@ impl Release {
             urgency: Urgency::default(),
             sets,
             images: None,
-            others: Others::new(),
+            unknown_fields: UnknownFields::new(),
         }
     }
 
     /// Parses and validates a release document. Rejects unknown fields, and a document for a
     /// version other than `version`.
     pub fn parse(text: &[u8], version: &Version) -> Result<Self, DocumentError> {
-        let release: Self = document::read(text)?;
-        document::schema(release.schema, SCHEMA)?;
-        document::known("the release", &release.others)?;
+        let release: Self = document::parse_json(text)?;
+        document::check_schema(release.schema, SCHEMA)?;
+        document::reject_unknown_fields("the release", &release.unknown_fields)?;
         if release.version != *version {
             let (found, expected) = (release.version, version.clone());
-            return Err(InvalidValue::OtherRelease { found, expected }.into());
+            return Err(InvalidValue::WrongRelease { found, expected }.into());
         }
-        release.check()?;
+        release.validate()?;
         Ok(release)
     }
 
-    fn check(&self) -> Result<(), InvalidValue> {
+    fn validate(&self) -> Result<(), InvalidValue> {
         let mut systems = BTreeSet::new();
         for set in &self.sets {
-            set.check()?;
+            set.validate()?;
             if !systems.insert((&set.distribution, &set.codename, &set.arch)) {
-                return Err(InvalidValue::DuplicateSet { system: set.system() });
+                return Err(InvalidValue::DuplicateSet { system: set.system_name() });
             }
         }
         let images = self.images.as_deref().unwrap_or_default();
         let mut names = BTreeSet::new();
-        if images.len() > pins::MOST {
-            return Err(InvalidValue::TooManyImages { limit: pins::MOST });
+        if images.len() > pins::MAX_PINS {
+            return Err(InvalidValue::TooManyImages { limit: pins::MAX_PINS });
         }
         match images.iter().find(|pin| !names.insert(&pin.name)) {
             Some(pin) => Err(InvalidValue::DuplicateImage(pin.name.clone())),
@@ -173,7 +173,7 @@ impl Release {
 
     /// Returns the release's set for the given distribution and architecture.
     #[must_use]
-    pub fn set(&self, distribution: &Distribution, arch: &str) -> Option<&Set> {
+    pub fn find_set(&self, distribution: &Distribution, arch: &str) -> Option<&ReleaseSet> {
         self.sets.iter().find(|set| {
             set.distribution == distribution.id
                 && set.codename == distribution.codename
@@ -187,37 +187,40 @@ impl Release {
         &'a self,
         (distribution, arch): &'a (Distribution, String),
         variants: &'a [String],
-    ) -> impl Iterator<Item = &'a Set> {
-        variants.iter().chain([arch]).filter_map(|arch| self.set(distribution, arch))
+    ) -> impl Iterator<Item = &'a ReleaseSet> {
+        variants.iter().chain([arch]).filter_map(|arch| self.find_set(distribution, arch))
     }
 }
 
-impl Set {
+impl ReleaseSet {
     /// Describes the set's target system for messages: `debian bookworm (amd64)`.
     #[must_use]
-    pub fn system(&self) -> String {
+    pub fn system_name(&self) -> String {
         format!("{} {} ({})", self.distribution, self.codename, self.arch)
     }
 
-    fn check(&self) -> Result<(), InvalidValue> {
-        if self.packages.len() > MOST {
-            return Err(InvalidValue::TooManyPackages { system: self.system(), limit: MOST });
-        }
-        if self.archives.len() > archive::MOST {
-            return Err(InvalidValue::TooManyArchives {
-                system: self.system(),
-                limit: archive::MOST,
+    fn validate(&self) -> Result<(), InvalidValue> {
+        if self.packages.len() > MAX_PACKAGES {
+            return Err(InvalidValue::TooManyPackages {
+                system: self.system_name(),
+                limit: MAX_PACKAGES,
             });
         }
-        self.archives.iter().try_for_each(Archive::check)?;
-        self.image.as_ref().map_or(Ok(()), check_image)?;
+        if self.archives.len() > archive::MAX_ARCHIVES {
+            return Err(InvalidValue::TooManyArchives {
+                system: self.system_name(),
+                limit: archive::MAX_ARCHIVES,
+            });
+        }
+        self.archives.iter().try_for_each(Archive::validate)?;
+        self.image.as_ref().map_or(Ok(()), validate_image)?;
         let mut seen = BTreeSet::new();
         for package in &self.packages {
-            package.check()?;
+            package.validate()?;
             if !seen.insert(package.key()) {
                 return Err(InvalidValue::DuplicatePackage {
                     package: package.key(),
-                    system: self.system(),
+                    system: self.system_name(),
                 });
             }
         }
@@ -225,19 +228,19 @@ impl Set {
     }
 }
 
-impl Package {
+impl ReleasePackage {
     /// Validates the package's fields. deb-version(7) and Debian Policy 5.6.1 define the characters
     /// allowed in versions and names.
-    fn check(&self) -> Result<(), InvalidValue> {
-        let word = |text: &str, more: &str| {
+    fn validate(&self) -> Result<(), InvalidValue> {
+        let is_token = |text: &str, extra_chars: &str| {
             text.starts_with(|c: char| c.is_ascii_alphanumeric())
                 && text.len() <= 200
-                && text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c))
+                && text.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c))
         };
         let parts = [
-            (word(&self.name, "+-."), "name", &self.name),
-            (word(&self.arch, "-"), "architecture", &self.arch),
-            (word(&self.version, ".+-~:"), "version", &self.version),
+            (is_token(&self.name, "+-."), "name", &self.name),
+            (is_token(&self.arch, "-"), "architecture", &self.arch),
+            (is_token(&self.version, ".+-~:"), "version", &self.version),
             (is_sha256(&self.sha256), "SHA-256", &self.sha256),
         ];
         match parts.into_iter().find(|(fits, ..)| !fits) {
@@ -249,23 +252,23 @@ impl Package {
 
 /// The maximum size of a system image in bytes. The chunk index separately rejects an image with
 /// too many chunks.
-pub(crate) const LARGEST_IMAGE: u64 = 16 << 30;
+pub(crate) const MAX_IMAGE_SIZE: u64 = 16 << 30;
 
-fn check_image(image: &SystemImage) -> Result<(), InvalidImage> {
+fn validate_image(image: &SystemImage) -> Result<(), InvalidImage> {
     let SystemImage { version, sha256, size } = image;
     if !is_sha256(sha256) {
         return Err(InvalidImage::Digest(sha256.clone()));
     }
-    may_be_image(version, *size)
+    validate_image_version_and_size(version, *size)
 }
 
 /// Checks that a release may contain a system image with the given version and size in bytes.
-pub fn may_be_image(version: &str, size: u64) -> Result<(), InvalidImage> {
-    if !plain(version) || version.len() > 200 {
+pub fn validate_image_version_and_size(version: &str, size: u64) -> Result<(), InvalidImage> {
+    if !is_safe_name(version) || version.len() > 200 {
         return Err(InvalidImage::Version(version.to_owned()));
     }
-    if size == 0 || size > LARGEST_IMAGE {
-        return Err(InvalidImage::Size { size, limit: LARGEST_IMAGE });
+    if size == 0 || size > MAX_IMAGE_SIZE {
+        return Err(InvalidImage::Size { size, limit: MAX_IMAGE_SIZE });
     }
     Ok(())
 }
@@ -273,7 +276,7 @@ pub fn may_be_image(version: &str, size: u64) -> Result<(), InvalidImage> {
 /// Returns whether `name` is short and has no characters that are special to file systems, web
 /// servers or URLs.
 #[must_use]
-pub fn plain(name: &str) -> bool {
+pub fn is_safe_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.len() <= 240
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "._+-~".contains(c))
@@ -283,8 +286,8 @@ pub fn plain(name: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn package() -> Package {
-        Package {
+    fn package() -> ReleasePackage {
+        ReleasePackage {
             name: "openssl".to_owned(),
             arch: "amd64".to_owned(),
             version: "3.0.14-1~deb12u2".to_owned(),
@@ -293,8 +296,8 @@ mod tests {
         }
     }
 
-    fn release(packages: Vec<Package>) -> Release {
-        let set = Set {
+    fn release(packages: Vec<ReleasePackage>) -> Release {
+        let set = ReleaseSet {
             distribution: "debian".to_owned(),
             codename: "bookworm".to_owned(),
             arch: "amd64".to_owned(),
@@ -310,20 +313,20 @@ mod tests {
         Release::parse(text.as_bytes(), &version).map_err(|error| error.to_string())
     }
 
-    fn refused(change: impl FnOnce(&mut Release)) -> String {
+    fn parse_error_after(change: impl FnOnce(&mut Release)) -> String {
         let mut release = release(vec![package()]);
         change(&mut release);
         parse(&serde_json::to_string(&release).unwrap()).unwrap_err()
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn release_round_trips() {
         let release = release(vec![package()]);
         assert_eq!(parse(&serde_json::to_string(&release).unwrap()).unwrap(), release);
     }
 
     #[test]
-    fn a_field_that_may_be_a_condition_is_refused_and_a_remark_is_not() {
+    fn unknown_fields_are_rejected_unless_they_start_with_x() {
         let text = serde_json::to_string(&release(vec![package()])).unwrap();
         let with = |field: &str| text.replacen('{', &format!("{{\"{field}\": true, "), 1);
         assert_eq!(
@@ -336,28 +339,28 @@ mod tests {
     }
 
     #[test]
-    fn a_release_is_what_it_was_asked_for_and_each_thing_is_there_once() {
+    fn wrong_version_wrong_schema_and_duplicates_are_rejected() {
         assert_eq!(
-            refused(|r| r.version = Version::new(2026, 8, 0)),
+            parse_error_after(|r| r.version = Version::new(2026, 8, 0)),
             "the document describes release 2026.8.0, not 2026.9.0"
         );
         assert_eq!(
-            refused(|r| r.schema = 2),
+            parse_error_after(|r| r.schema = 2),
             "schema version 2 is not supported; this version of lockkeeper supports 1"
         );
         assert_eq!(
-            refused(|r| r.sets.push(r.sets[0].clone())),
+            parse_error_after(|r| r.sets.push(r.sets[0].clone())),
             "the release has two sets for debian bookworm (amd64)"
         );
         assert_eq!(
-            refused(|r| r.sets[0].packages.push(package())),
+            parse_error_after(|r| r.sets[0].packages.push(package())),
             "openssl:amd64 is listed twice for debian bookworm (amd64)"
         );
     }
 
     #[test]
-    fn what_goes_into_a_path_or_a_line_is_plain() {
-        type Change = fn(&mut Package);
+    fn package_fields_with_unsafe_characters_are_rejected() {
+        type Change = fn(&mut ReleasePackage);
         let cases: [(Change, &str); 5] = [
             (|p| p.name = "../x".into(), "name"),
             (|p| p.name = String::new(), "name"),
@@ -365,44 +368,47 @@ mod tests {
             (|p| p.version = "1\nPin: x".into(), "version"),
             (|p| p.sha256 = "0F".repeat(32), "SHA-256"),
         ];
-        for (change, what) in cases {
-            let text = refused(|r| change(&mut r.sets[0].packages[0]));
-            assert!(text.ends_with(&format!("is not a valid package {what}")), "{text}");
+        for (change, field) in cases {
+            let text = parse_error_after(|r| change(&mut r.sets[0].packages[0]));
+            assert!(text.ends_with(&format!("is not a valid package {field}")), "{text}");
         }
     }
 
     #[test]
-    fn an_image_is_named_to_the_byte_and_needs_no_packages() {
+    fn system_image_is_validated_and_needs_no_packages() {
         let image = SystemImage { version: "12.9".to_owned(), sha256: "0f".repeat(32), size: 4096 };
-        let with = |image: &SystemImage| {
+        let round_trip = |image: &SystemImage| {
             let mut release = release(vec![]);
             release.sets[0].image = Some(image.clone());
             let text = serde_json::to_string(&release).unwrap().replace("\"packages\":[],", "");
             assert!(!text.contains("packages"));
             parse(&text).map(|read| assert_eq!(read, release))
         };
-        with(&image).unwrap();
+        round_trip(&image).unwrap();
         for (wrong, why) in [
-            (SystemImage { version: "../12".to_owned(), ..image.clone() }, "is not a valid image version"),
+            (
+                SystemImage { version: "../12".to_owned(), ..image.clone() },
+                "is not a valid image version",
+            ),
             (SystemImage { sha256: "0F".repeat(32), ..image.clone() }, "is not a valid SHA-256"),
             (SystemImage { size: 0, ..image.clone() }, "must not be empty"),
-            (SystemImage { size: LARGEST_IMAGE + 1, ..image }, "or larger than"),
+            (SystemImage { size: MAX_IMAGE_SIZE + 1, ..image }, "or larger than"),
         ] {
-            let said = with(&wrong).unwrap_err();
-            assert!(said.contains(why), "{said}");
+            let message = round_trip(&wrong).unwrap_err();
+            assert!(message.contains(why), "{message}");
         }
     }
 
     #[test]
-    fn a_system_gets_its_own_set_or_none() {
+    fn set_must_match_distribution_and_architecture() {
         let debian = |codename: &str| Distribution {
             id: "debian".to_owned(),
             codename: codename.to_owned(),
             ..Distribution::default()
         };
         let release = release(vec![]);
-        assert!(release.set(&debian("bookworm"), "amd64").is_some());
-        assert!(release.set(&debian("trixie"), "amd64").is_none());
-        assert!(release.set(&debian("bookworm"), "arm64").is_none());
+        assert!(release.find_set(&debian("bookworm"), "amd64").is_some());
+        assert!(release.find_set(&debian("trixie"), "amd64").is_none());
+        assert!(release.find_set(&debian("bookworm"), "arm64").is_none());
     }
 }

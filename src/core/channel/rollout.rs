@@ -33,9 +33,9 @@ pub struct InvalidShare(f64);
 
 impl Rollout {
     /// A rollout that offers the release to all nodes at once.
-    pub const EVERYBODY: Self = Self::Share(1.0);
+    pub const ALL_NODES: Self = Self::Share(1.0);
 
-    pub(super) fn check(&self) -> Result<(), InvalidShare> {
+    pub(super) fn validate(&self) -> Result<(), InvalidShare> {
         let (Self::Share(share) | Self::Ramp { from: share, .. }) = self;
         if (0.0..=1.0).contains(share) { Ok(()) } else { Err(InvalidShare(*share)) }
     }
@@ -58,7 +58,7 @@ impl Rollout {
 
     /// Returns when the rollout reaches `position`, or `None` if it does not advance automatically.
     #[must_use]
-    pub(crate) fn reaches(&self, position: Position) -> Option<Timestamp> {
+    pub(crate) fn time_reaching(&self, position: RolloutPosition) -> Option<Timestamp> {
         let Self::Ramp { start, seconds, from } = self else { return None };
         let ahead = position.0 - from;
         let wait = if ahead < 0.0 { 0.0 } else { ahead / (1.0 - from) * seconds_f64(*seconds) };
@@ -83,12 +83,12 @@ fn seconds_f64(seconds: u64) -> f64 {
 /// A node's position in the rollout of one release, in `[0, 1)`. The order differs for each
 /// release, so that the same nodes do not always go first.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
-pub(crate) struct Position(f64);
+pub(crate) struct RolloutPosition(f64);
 
-impl Position {
+impl RolloutPosition {
     /// Derives the position from a hash of the node's id and the release's version.
     #[must_use]
-    pub fn of(node: &str, release: &Version) -> Self {
+    pub fn new(node: &str, release: &Version) -> Self {
         let mut hash = Sha256::new();
         hash.update(b"lockkeeper rollout\0");
         hash.update(release.to_string());
@@ -120,47 +120,49 @@ mod tests {
         Timestamp::from_second(second).unwrap()
     }
 
-    fn day(from: f64) -> Rollout {
+    fn one_day_ramp(from: f64) -> Rollout {
         Rollout::Ramp { start: at(1000), seconds: 86_400, from }
     }
 
     #[test]
-    fn a_share_grows_evenly_from_its_beginning_to_everybody() {
+    fn ramp_grows_linearly_to_all_nodes() {
         for (now, share) in [(999, 0.0), (1000, 0.1), (1000 + 43_200, 0.55), (1000 + 86_400, 1.0)] {
-            assert!((day(0.1).share(at(now)) - share).abs() < 1e-9, "{now}");
+            assert!((one_day_ramp(0.1).share(at(now)) - share).abs() < 1e-9, "{now}");
         }
-        assert!((day(0.0).share(at(i64::from(i32::MAX))) - 1.0).abs() < 1e-9);
+        assert!((one_day_ramp(0.0).share(at(i64::from(i32::MAX))) - 1.0).abs() < 1e-9);
         let at_once = Rollout::Ramp { start: at(1000), seconds: 0, from: 0.0 };
         assert!(at_once.share(at(999)) < 1e-9 && at_once.share(at(1000)) > 0.999);
     }
 
     #[test]
-    fn a_node_is_within_from_the_moment_that_it_is_told() {
+    fn rollout_includes_a_node_from_the_predicted_time() {
         let version = Version::new(2026, 9, 0);
         for node in 0..200 {
-            let position = Position::of(&format!("node-{node}"), &version);
-            let moment = day(0.1).reaches(position).unwrap();
-            assert!(position.is_within(day(0.1).share(moment)));
+            let position = RolloutPosition::new(&format!("node-{node}"), &version);
+            let moment = one_day_ramp(0.1).time_reaching(position).unwrap();
+            assert!(position.is_within(one_day_ramp(0.1).share(moment)));
             let before = moment - Duration::from_secs(3);
-            assert!(!position.is_within(day(0.1).share(before)) || position.is_within(0.1));
+            assert!(
+                !position.is_within(one_day_ramp(0.1).share(before)) || position.is_within(0.1)
+            );
         }
-        assert_eq!(Rollout::Share(0.4).reaches(Position(0.6)), None);
+        assert_eq!(Rollout::Share(0.4).time_reaching(RolloutPosition(0.6)), None);
     }
 
     #[test]
-    fn a_paused_rollout_stays_where_it_is() {
-        let paused = day(0.0).paused(at(1000 + 21_600));
+    fn paused_rollout_keeps_its_share() {
+        let paused = one_day_ramp(0.0).paused(at(1000 + 21_600));
         assert_eq!(paused, Rollout::Share(0.25));
         assert!((paused.share(at(1_000_000)) - 0.25).abs() < 1e-9);
     }
 
     #[test]
-    fn every_share_is_between_nobody_and_everybody() {
+    fn share_must_be_between_zero_and_one() {
         for wrong in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
-            assert!(Rollout::Share(wrong).check().is_err());
-            assert!(day(wrong).check().is_err());
+            assert!(Rollout::Share(wrong).validate().is_err());
+            assert!(one_day_ramp(wrong).validate().is_err());
         }
-        assert_eq!(day(1.0).check(), Ok(()));
-        assert_eq!(day(1.0).reaches(Position(0.9)), Some(at(1001)));
+        assert_eq!(one_day_ramp(1.0).validate(), Ok(()));
+        assert_eq!(one_day_ramp(1.0).time_reaching(RolloutPosition(0.9)), Some(at(1001)));
     }
 }

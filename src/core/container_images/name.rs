@@ -3,24 +3,25 @@
 use crate::digest::hex;
 
 /// The number of hex digits in an abbreviated image id.
-pub(super) const SHORT_ID: usize = 12;
+pub(super) const SHORT_ID_LEN: usize = 12;
 
 /// A mutable image reference, consisting of a repository and a tag. A registry may point it to
 /// another image at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tag<'a> {
+pub struct ImageTag<'a> {
     /// The repository, such as `registry.example.com/shop/web`.
     pub repository: &'a str,
     /// The tag, which is `latest` if the reference has none.
     pub tag: &'a str,
 }
 
-impl<'a> Tag<'a> {
+impl<'a> ImageTag<'a> {
     /// Parses a container's image reference. Returns `None` if the reference is immutable or not in
     /// any registry: a digest, an image id, or an image built by Podman.
     #[must_use]
-    pub fn of(reference: &'a str) -> Option<Self> {
-        let id = reference.len() >= SHORT_ID && reference.bytes().all(|b| b.is_ascii_hexdigit());
+    pub fn parse(reference: &'a str) -> Option<Self> {
+        let id =
+            reference.len() >= SHORT_ID_LEN && reference.bytes().all(|b| b.is_ascii_hexdigit());
         let fixed = reference.contains('@') || reference.starts_with("sha256:") || id;
         if fixed || reference.starts_with("localhost/") {
             return None;
@@ -38,7 +39,7 @@ impl<'a> Tag<'a> {
     /// repository. A locally built image has no digests, and a registry may hold an unrelated image
     /// under the same name.
     #[must_use]
-    pub fn is_source(&self, digests: &[String]) -> bool {
+    pub fn is_origin_of(&self, digests: &[String]) -> bool {
         let from = |digest: &String| {
             let before = digest.split('@').next()?.strip_suffix(self.repository)?;
             Some(before.is_empty() || before.ends_with('/'))
@@ -49,7 +50,7 @@ impl<'a> Tag<'a> {
     /// Returns the local tag under which a pulled image is kept until it is used. The tag is a hash
     /// of this reference.
     #[must_use]
-    pub fn kept_as(&self) -> String {
+    pub fn holding_tag(&self) -> String {
         use sha2::Digest as _;
         let name = format!("{}:{}", self.repository, self.tag);
         hex(&sha2::Sha256::digest(name))[..32].to_owned()
@@ -59,11 +60,11 @@ impl<'a> Tag<'a> {
 /// Returns whether two image references are equivalent, like `web`, `web:latest` and
 /// `docker.io/library/web`.
 #[must_use]
-pub fn is_same(one: &str, other: &str) -> bool {
-    let whole = |reference| {
-        let Tag { repository, tag } = Tag::of(reference)?;
-        let own = repository.strip_prefix("docker.io/").unwrap_or(repository);
-        Some((own.strip_prefix("library/").unwrap_or(own), tag))
+pub fn is_same_reference(first: &str, other: &str) -> bool {
+    let normalize = |reference| {
+        let ImageTag { repository, tag } = ImageTag::parse(reference)?;
+        let path = repository.strip_prefix("docker.io/").unwrap_or(repository);
+        Some((path.strip_prefix("library/").unwrap_or(path), tag))
     };
-    one == other || whole(one).is_some_and(|one| Some(one) == whole(other))
+    first == other || normalize(first).is_some_and(|one| Some(one) == normalize(other))
 }

@@ -5,26 +5,26 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::name::{SHORT_ID, is_same};
+use super::name::{SHORT_ID_LEN, is_same_reference};
 use crate::{
-    cycle::verdict::{Verdict, Word},
+    cycle::verdict::{Verdict, VerdictCode},
     workloads::{container::Engine, record::RecordedContainer},
 };
 
 /// An image reference and the running containers that were created from it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Named {
+pub struct ImageUsage {
     /// The image reference, exactly as the containers spell it.
     pub reference: String,
     /// The name and image id of each container.
     pub containers: Vec<(String, String)>,
 }
 
-impl Named {
+impl ImageUsage {
     /// Groups (container name, image reference, image id) triples by reference, sorted by
     /// reference.
     #[must_use]
-    pub fn group(mut seen: Vec<(String, String, String)>) -> Vec<Self> {
+    pub fn group_by_reference(mut seen: Vec<(String, String, String)>) -> Vec<Self> {
         seen.sort_by(|a, b| (&a.1, &a.0).cmp(&(&b.1, &b.0)));
         let mut all: Vec<Self> = Vec::new();
         for (container, reference, id) in seen {
@@ -38,9 +38,10 @@ impl Named {
 
     /// Returns a container in `all` that uses a different spelling of the same image reference.
     #[must_use]
-    pub fn spelled_otherwise<'a>(&self, all: &'a [Self]) -> Option<&'a str> {
+    pub fn container_with_other_spelling<'a>(&self, all: &'a [Self]) -> Option<&'a str> {
         let otherwise = |other: &&Self| {
-            other.reference != self.reference && is_same(&other.reference, &self.reference)
+            other.reference != self.reference
+                && is_same_reference(&other.reference, &self.reference)
         };
         let mut containers = all.iter().filter(otherwise).flat_map(|other| &other.containers);
         containers.next().map(|(name, _)| name.as_str())
@@ -48,17 +49,17 @@ impl Named {
 
     /// Returns the names of the containers that run an image other than `id`.
     #[must_use]
-    pub fn behind(&self, id: &str) -> Vec<String> {
-        let behind = self.containers.iter().filter(|(_, own)| own != id);
-        behind.map(|(name, _)| name.clone()).collect()
+    pub fn outdated_containers(&self, id: &str) -> Vec<String> {
+        let outdated = self.containers.iter().filter(|(_, image_id)| image_id != id);
+        outdated.map(|(name, _)| name.clone()).collect()
     }
 }
 
 /// The results of pulling container images.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct PullReport {
     /// One result for each image reference that was selected for pulling.
-    pub images: Vec<Image>,
+    pub images: Vec<ImagePull>,
     /// The error that prevented pulling any image at all.
     #[serde(default)]
     pub problem: Option<String>,
@@ -66,17 +67,17 @@ pub struct Report {
 
 /// The result of pulling one image reference for one engine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Image {
+pub struct ImagePull {
     pub engine: Engine,
     /// The image reference, exactly as the containers spell it.
     pub reference: String,
-    pub pull: Pull,
+    pub pull: PullOutcome,
 }
 
 /// The outcome of pulling one image reference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "is")]
-pub enum Pull {
+pub enum PullOutcome {
     /// Every container already runs the registry's current image.
     Same,
     /// The registry has a different image, which has now been downloaded.
@@ -84,42 +85,45 @@ pub enum Pull {
         /// The id of the new image.
         id: String,
         /// The containers that still run another image.
-        containers: Vec<Behind>,
+        containers: Vec<OutdatedContainer>,
     },
     /// The image was not pulled, so it is unknown whether the registry has a newer one.
-    #[serde(rename = "not")] Not {
-        why: String,
-    },
+    #[serde(rename = "not")]
+    NotPulled { why: String },
 }
 
 /// A container that runs an older image than the one in its registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Behind {
+pub struct OutdatedContainer {
     pub name: String,
     /// The unit or Compose project through which the container would be recreated.
-    pub owner: Owner,
+    pub owner: ContainerOwner,
     /// Whether lockkeeper will recreate the container.
     #[serde(default)]
-    #[serde(rename = "fate")] pub fate: Fate,
+    #[serde(rename = "fate")]
+    pub decision: RecreateDecision,
 }
 
 /// Whether lockkeeper will recreate an outdated container from the newer image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Fate {
+pub enum RecreateDecision {
     /// The configuration does not ask for the container to be recreated.
     #[default]
-    #[serde(rename = "unasked")] Unasked,
+    #[serde(rename = "unasked")]
+    NotRequested,
     /// The container will be recreated in the next update cycle.
-    #[serde(rename = "next")] Next,
+    #[serde(rename = "next")]
+    NextCycle,
     /// The container cannot or must not be recreated, for the given reason.
-    #[serde(rename = "not")] Not(String),
+    #[serde(rename = "not")]
+    Blocked(String),
 }
 
 /// The unit or Compose project that a container belongs to, and through which it can be recreated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Owner {
+pub enum ContainerOwner {
     /// The name of the systemd unit that runs the container.
     Unit(String),
     /// The name of the container's Compose project.
@@ -129,70 +133,72 @@ pub enum Owner {
     Nobody,
 }
 
-impl Owner {
+impl ContainerOwner {
     /// Determines a container's owner from the workload record. A unit takes precedence over a
     /// Compose project, because the unit would otherwise bring the old container back.
     #[must_use]
-    pub fn of(container: Option<&RecordedContainer>) -> Self {
+    pub fn from_recorded(container: Option<&RecordedContainer>) -> Self {
         let unit = || Some(Self::Unit(container?.unit.clone()?));
         let project = || Some(Self::Project(container?.compose.as_ref()?.project.clone()));
         unit().or_else(project).unwrap_or(Self::Nobody)
     }
 }
 
-impl fmt::Display for Behind {
+impl fmt::Display for OutdatedContainer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, owner, fate } = self;
+        let Self { name, owner, decision: fate } = self;
         match owner {
-            Owner::Unit(unit) => write!(f, "{name} (unit {unit}")?,
-            Owner::Project(project) => write!(f, "{name} (Compose project {project}")?,
-            Owner::Nobody => write!(f, "{name} (no unit or Compose project")?,
+            ContainerOwner::Unit(unit) => write!(f, "{name} (unit {unit}")?,
+            ContainerOwner::Project(project) => write!(f, "{name} (Compose project {project}")?,
+            ContainerOwner::Nobody => write!(f, "{name} (no unit or Compose project")?,
         }
         match fate {
-            Fate::Unasked => f.write_str(")"),
-            Fate::Next => f.write_str("; recreated in the next cycle)"),
-            Fate::Not(why) => write!(f, "; not recreated: {why})"),
+            RecreateDecision::NotRequested => f.write_str(")"),
+            RecreateDecision::NextCycle => f.write_str("; recreated in the next cycle)"),
+            RecreateDecision::Blocked(why) => write!(f, "; not recreated: {why})"),
         }
     }
 }
 
-impl Report {
+impl PullReport {
     /// Returns verdicts that list the newer images and the images that could not be pulled.
     #[must_use]
     pub fn verdicts(&self) -> Vec<Verdict> {
-        let (mut newer, mut not) = (Vec::new(), Vec::new());
-        for Image { engine, reference, pull } in &self.images {
+        let (mut newer, mut not_pulled) = (Vec::new(), Vec::new());
+        for ImagePull { engine, reference, pull } in &self.images {
             match pull {
-                Pull::Same => {}
-                Pull::Newer { id, containers } => newer.push(format!(
+                PullOutcome::Same => {}
+                PullOutcome::Newer { id, containers } => newer.push(format!(
                     "{reference} ({engine}): pulled the newer image {}; still using an older one: {}",
-                    short(id),
-                    containers.iter().map(Behind::to_string).collect::<Vec<_>>().join(", ")
+                    short_image_id(id),
+                    containers.iter().map(OutdatedContainer::to_string).collect::<Vec<_>>().join(", ")
                 )),
-                Pull::Not { why } => not.push(format!("{reference} ({engine}): {why}")),
+                PullOutcome::NotPulled { why } => not_pulled.push(format!("{reference} ({engine}): {why}")),
             }
         }
-        not.extend(self.problem.clone());
-        let newer = (!newer.is_empty()).then(|| Verdict::new(Word::ImagesNewer, newer.join("; ")));
-        let not = (!not.is_empty()).then(|| Verdict::new(Word::ImagesNotPulled, not.join("; ")));
-        newer.into_iter().chain(not).collect()
+        not_pulled.extend(self.problem.clone());
+        let newer =
+            (!newer.is_empty()).then(|| Verdict::new(VerdictCode::ImagesNewer, newer.join("; ")));
+        let not_pulled = (!not_pulled.is_empty())
+            .then(|| Verdict::new(VerdictCode::ImagesNotPulled, not_pulled.join("; ")));
+        newer.into_iter().chain(not_pulled).collect()
     }
 }
 
 /// Abbreviates an image id the way Docker and Podman display it.
 #[must_use]
-pub fn short(id: &str) -> &str {
+pub fn short_image_id(id: &str) -> &str {
     let digits = id.strip_prefix("sha256:").unwrap_or(id);
-    digits.get(..SHORT_ID).unwrap_or(digits)
+    digits.get(..SHORT_ID_LEN).unwrap_or(digits)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::container_images::name::Tag;
+    use crate::container_images::name::ImageTag;
 
     #[test]
-    fn only_a_name_that_a_registry_can_move_is_a_tag() {
+    fn only_mutable_registry_references_parse_as_tags() {
         let cases = [
             ("web", Some(("web", "latest"))),
             ("web:1.2", Some(("web", "1.2"))),
@@ -208,78 +214,88 @@ mod tests {
             ("", None),
         ];
         for (reference, expected) in cases {
-            let found = Tag::of(reference).map(|tag| (tag.repository, tag.tag));
+            let found = ImageTag::parse(reference).map(|tag| (tag.repository, tag.tag));
             assert_eq!(found, expected, "{reference}");
         }
     }
 
     #[test]
-    fn an_image_that_was_built_here_came_from_no_registry() {
-        let tag = Tag::of("library/web:1").unwrap();
-        let from = |digest: &str| tag.is_source(&[digest.to_owned()]);
+    fn image_origin_requires_a_digest_from_the_same_repository() {
+        let tag = ImageTag::parse("library/web:1").unwrap();
+        let from = |digest: &str| tag.is_origin_of(&[digest.to_owned()]);
         assert!(from("library/web@sha256:00") && from("docker.io/library/web@sha256:00"));
         assert!(!from("my-library/web@sha256:00") && !from("library/web2@sha256:00"));
-        assert!(!tag.is_source(&[]));
+        assert!(!tag.is_origin_of(&[]));
     }
 
     #[test]
-    fn each_name_is_kept_under_a_tag_of_its_own() {
-        let kept = |reference| Tag::of(reference).unwrap().kept_as();
+    fn each_reference_has_its_own_holding_tag() {
+        let kept = |reference| ImageTag::parse(reference).unwrap().holding_tag();
         assert_eq!(kept("web"), kept("web:latest"));
         assert_ne!(kept("web:1"), kept("web:2"));
         assert_eq!(kept("web").len(), 32);
     }
 
     #[test]
-    fn containers_of_one_name_are_one_and_those_behind_are_named() {
+    fn containers_are_grouped_by_reference_and_outdated_ones_are_listed() {
         let seen = [("b", "web:1", "old"), ("c", "db:1", "new"), ("a", "web:1", "new")];
         let seen = seen.map(|(a, b, c)| (a.to_owned(), b.to_owned(), c.to_owned()));
-        let all = Named::group(seen.to_vec());
+        let all = ImageUsage::group_by_reference(seen.to_vec());
         let names: Vec<_> = all.iter().map(|named| named.reference.as_str()).collect();
         assert_eq!(names, ["db:1", "web:1"]);
-        assert_eq!(all[1].behind("new"), ["b"]);
-        assert!(all[0].behind("new").is_empty());
+        assert_eq!(all[1].outdated_containers("new"), ["b"]);
+        assert!(all[0].outdated_containers("new").is_empty());
     }
 
     #[test]
-    fn one_name_has_several_spellings() {
+    fn equivalent_spellings_of_a_reference_are_recognised() {
         for other in ["web:latest", "library/web", "docker.io/library/web:latest"] {
-            assert!(is_same("web", other) && is_same(other, "web"), "{other}");
+            assert!(is_same_reference("web", other) && is_same_reference(other, "web"), "{other}");
         }
-        assert!(is_same("shop/web:1", "docker.io/shop/web:1"));
+        assert!(is_same_reference("shop/web:1", "docker.io/shop/web:1"));
         for other in ["web:1", "shop/web", "registry.example.com/library/web", "localhost/web"] {
-            assert!(!is_same("web", other), "{other}");
+            assert!(!is_same_reference("web", other), "{other}");
         }
-        let named = |reference: &str, container: &str| Named {
+        let named = |reference: &str, container: &str| ImageUsage {
             reference: reference.to_owned(),
             containers: vec![(container.to_owned(), "id".to_owned())],
         };
         let all = [named("web", "a"), named("web:latest", "b"), named("web:1", "c")];
-        let found = all.iter().map(|own| own.spelled_otherwise(&all)).collect::<Vec<_>>();
+        let found =
+            all.iter().map(|usage| usage.container_with_other_spelling(&all)).collect::<Vec<_>>();
         assert_eq!(found, [Some("b"), Some("a"), None]);
     }
 
     #[test]
-    fn what_is_newer_and_what_could_not_be_pulled_is_said_and_nothing_else() {
-        let image = |reference: &str, pull| Image {
+    fn verdicts_report_only_newer_images_and_failed_pulls() {
+        let image = |reference: &str, pull| ImagePull {
             engine: Engine::Docker,
             reference: reference.to_owned(),
             pull,
         };
-        let newer = Pull::Newer {
+        let newer = PullOutcome::Newer {
             id: "sha256:0123456789abcdef".to_owned(),
             containers: [
-                ("a", Owner::Unit("a.service".to_owned()), Fate::Next),
-                ("b", Owner::Project("shop".to_owned()), Fate::Unasked),
-                ("c", Owner::of(None), Fate::Not("nobody knows how".to_owned())),
+                ("a", ContainerOwner::Unit("a.service".to_owned()), RecreateDecision::NextCycle),
+                ("b", ContainerOwner::Project("shop".to_owned()), RecreateDecision::NotRequested),
+                (
+                    "c",
+                    ContainerOwner::from_recorded(None),
+                    RecreateDecision::Blocked("nobody knows how".to_owned()),
+                ),
             ]
-            .map(|(name, owner, fate)| Behind { name: name.to_owned(), owner, fate })
+            .map(|(name, owner, fate)| OutdatedContainer {
+                name: name.to_owned(),
+                owner,
+                decision: fate,
+            })
             .to_vec(),
         };
-        let not = Pull::Not { why: "connection refused".to_owned() };
-        let images = vec![image("db:1", Pull::Same), image("web:1", newer), image("x:1", not)];
-        let report = Report { images, problem: Some("podman does not answer".to_owned()) };
-        let said: Vec<_> = report.verdicts().into_iter().map(|v| (v.code, v.text)).collect();
+        let not_pulled = PullOutcome::NotPulled { why: "connection refused".to_owned() };
+        let images =
+            vec![image("db:1", PullOutcome::Same), image("web:1", newer), image("x:1", not_pulled)];
+        let report = PullReport { images, problem: Some("podman does not answer".to_owned()) };
+        let verdicts: Vec<_> = report.verdicts().into_iter().map(|v| (v.code, v.text)).collect();
         let expected = [
             (
                 "images-newer",
@@ -289,8 +305,8 @@ mod tests {
             ),
             ("images-not-pulled", "x:1 (docker): connection refused; podman does not answer"),
         ];
-        assert_eq!(said, expected.map(|(code, text)| (code.to_owned(), text.to_owned())));
-        let same = Report { images: vec![image("db:1", Pull::Same)], problem: None };
+        assert_eq!(verdicts, expected.map(|(code, text)| (code.to_owned(), text.to_owned())));
+        let same = PullReport { images: vec![image("db:1", PullOutcome::Same)], problem: None };
         assert!(same.verdicts().is_empty());
     }
 }

@@ -6,15 +6,15 @@ use std::path::PathBuf;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{name::is_same, pull::short};
+use super::{name::is_same_reference, pull::short_image_id};
 use crate::{
     glob::any_matches,
     workloads::{
         container::Engine,
-        order::Order,
-        record::{Record, RecordedContainer, Unit},
-        restore_policy::Restore,
-        wrapped,
+        engine_commands,
+        order::ContainerStartOrder,
+        record::{RecordedContainer, SystemdUnit, WorkloadRecord},
+        restore_policy::RestoreMode,
     },
 };
 
@@ -24,21 +24,21 @@ pub const SCHEMA: u32 = 1;
 /// The persistent state of container image updates: changes in progress, pulled images and denied
 /// images.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Journal {
+pub struct RecreateJournal {
     /// The version of the stored format. See [`SCHEMA`].
     pub schema: u32,
     /// The cycle that started the current changes, identified by the time of its workload record.
     /// No further changes are started in that cycle.
     pub cycle: Option<Timestamp>,
     /// The image changes of the current cycle, in the order in which they are applied.
-    pub changes: Vec<Change>,
+    pub changes: Vec<ContainerImageChange>,
     /// The most recent pull of each image reference.
-    pub pulled: Vec<Pulled>,
+    pub pulled: Vec<PulledImage>,
     /// Images that were unhealthy on this machine and are not used again.
-    pub denied: Vec<Denied>,
+    pub denied: Vec<DeniedContainerImage>,
 }
 
-impl Default for Journal {
+impl Default for RecreateJournal {
     fn default() -> Self {
         Self {
             schema: SCHEMA,
@@ -52,14 +52,15 @@ impl Default for Journal {
 
 /// The image that a registry returned for a reference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pulled {
+pub struct PulledImage {
     pub engine: Engine,
     pub reference: String,
     /// The id of the pulled image.
     pub id: String,
     /// The id of the local image that the reference pointed to before the pull. If the reference
     /// points elsewhere later, a user has pulled in the meantime.
-    #[serde(rename = "stood_for")] pub stood_for: String,
+    #[serde(rename = "stood_for")]
+    pub previous_id: String,
     /// The digest that a channel release specified, if the image was pulled by digest.
     #[serde(default)]
     pub digest: Option<String>,
@@ -67,7 +68,7 @@ pub struct Pulled {
 
 /// A container image that was unhealthy on this machine and is not used again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Denied {
+pub struct DeniedContainerImage {
     pub engine: Engine,
     /// The reference by which the image was pulled.
     pub reference: String,
@@ -78,7 +79,7 @@ pub struct Denied {
 
 /// The switch of one image reference to a new image, with the containers that are recreated for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct ContainerImageChange {
     pub engine: Engine,
     pub reference: String,
     /// The id of the image that the containers ran before the change.
@@ -86,31 +87,32 @@ pub struct Change {
     /// The id of the image that the containers run after the change.
     pub new: String,
     /// The affected containers, in the order in which they are recreated.
-    pub containers: Vec<Remade>,
-    pub step: Step,
+    pub containers: Vec<ContainerToRecreate>,
+    pub step: ImageChangeStep,
 }
 
 /// A container to recreate, and the mechanism that recreates it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remade {
+pub struct ContainerToRecreate {
     pub name: String,
-    #[serde(rename = "maker")] pub maker: Maker,
+    #[serde(rename = "maker")]
+    pub recreator: Recreator,
 }
 
 /// The mechanism that recreates a container. The new container uses the image that its reference
 /// points to at that time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Maker {
+pub enum Recreator {
     /// Restarting this systemd unit recreates the container.
     Unit(String),
     /// Running `compose up` for this service recreates the container.
-    Compose(Service),
+    Compose(ComposeService),
 }
 
 /// A Compose service, as described by the labels of one of its containers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Service {
+pub struct ComposeService {
     pub project: String,
     pub service: String,
     /// The working directory in which the Compose project was started.
@@ -126,19 +128,22 @@ pub struct Service {
 /// The progress of a container image change. Each step is written to disk before it begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "is")]
-pub enum Step {
+pub enum ImageChangeStep {
     /// The change has not begun.
     Planned,
     /// The reference is being switched to the new image.
-    #[serde(rename = "taking")] Taking,
+    #[serde(rename = "taking")]
+    Applying,
     /// All containers run the new image and were healthy.
-    #[serde(rename = "taken")] Taken {
+    #[serde(rename = "taken")]
+    Applied {
         /// The ids of the recreated containers, in the order of their names. A container with any
         /// other id was not started by lockkeeper.
         ids: Vec<String>,
     },
     /// The reference is being switched back to the old image.
-    #[serde(rename = "going-back")] GoingBack {
+    #[serde(rename = "going-back")]
+    RollingBack {
         /// Why the new image failed. `None` if a power cut or a crash interrupted the change.
         why: Option<String>,
         /// How many times the rollback has been started.
@@ -147,122 +152,142 @@ pub enum Step {
     },
     /// The rollback is over: the reference points to the old image again, or the rollback was
     /// abandoned.
-    #[serde(rename = "back")] Back {
+    #[serde(rename = "back")]
+    RollbackEnded {
         /// Why the new image failed. `None` if a power cut or a crash interrupted the change.
         why: Option<String>,
         /// Why the rollback was abandoned. `None` if it succeeded.
         #[serde(default)]
-        #[serde(rename = "left")] left: Option<String>,
+        #[serde(rename = "left")]
+        abandon_reason: Option<String>,
     },
 }
 
 /// The reason why a container cannot be recreated from a newer image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Obstacle {
+pub struct RecreateObstacle {
     /// The reason as a clause, which messages show after "not recreated:".
     pub why: String,
     /// Whether the container would pick up the reference's new image at its next start. If so, the
     /// reference must not be switched at all.
-    pub follows: bool,
+    pub follows_reference: bool,
 }
 
 /// Returns why a recorded container cannot be recreated, judging by the workload record and the
 /// container's unit. `never` holds the patterns of units that must not be restarted.
 #[must_use]
-pub fn obstacle(
-    of: &RecordedContainer,
-    record: &Record,
-    unit: Option<&Unit>,
+pub fn find_recreate_obstacle(
+    container: &RecordedContainer,
+    record: &WorkloadRecord,
+    unit: Option<&SystemdUnit>,
     never: &[String],
-) -> Option<Obstacle> {
-    let own = match (&of.unit, unit) {
-        (Some(name), unit) => obstacle_of_unit(of, name, unit, never),
-        (None, _) if of.compose.is_none() => Some(stays("it belongs to no unit or Compose project")),
-        (None, _) if of.engine == Engine::Podman => {
-            Some(stays("Compose projects can be recreated only with Docker"))
+) -> Option<RecreateObstacle> {
+    let owner_obstacle = match (&container.unit, unit) {
+        (Some(name), unit) => find_unit_obstacle(container, name, unit, never),
+        (None, _) if container.compose.is_none() => {
+            Some(obstacle_keeping_old_image("it belongs to no unit or Compose project"))
+        }
+        (None, _) if container.engine == Engine::Podman => {
+            Some(obstacle_keeping_old_image("Compose projects can be recreated only with Docker"))
         }
         (None, _) => None,
     };
-    let follows = of.unit.is_some();
-    let obstacle = |why: String| Some(Obstacle { why, follows });
-    own.or_else(|| {
-        let hang_on = |other: &&RecordedContainer| {
-            let joined = |name: &String| *name == of.name || (!of.id.is_empty() && *name == of.id);
-            other.engine == of.engine && other.joins.iter().any(joined)
+    let follows = container.unit.is_some();
+    let obstacle = |why: String| Some(RecreateObstacle { why, follows_reference: follows });
+    owner_obstacle.or_else(|| {
+        let depends_on_container = |other: &&RecordedContainer| {
+            let joined = |name: &String| {
+                *name == container.name || (!container.id.is_empty() && *name == container.id)
+            };
+            other.engine == container.engine && other.shares_with.iter().any(joined)
         };
-        if of.restore == Restore::No {
+        if container.restore == RestoreMode::No {
             obstacle("its health is not checked (restore=no)".to_owned())
-        } else if of.unhealthy {
+        } else if container.unhealthy {
             obstacle("it is already unhealthy".to_owned())
         } else {
-            let other = record.containers.iter().find(hang_on)?;
+            let other = record.containers.iter().find(depends_on_container)?;
             obstacle(format!("{} shares its namespaces or volumes", other.name))
         }
     })
 }
 
-fn obstacle_of_unit(
-    of: &RecordedContainer,
+fn find_unit_obstacle(
+    container: &RecordedContainer,
     name: &str,
-    unit: Option<&Unit>,
+    unit: Option<&SystemdUnit>,
     never: &[String],
-) -> Option<Obstacle> {
-    let follows = |why: String| Some(Obstacle { why, follows: true });
+) -> Option<RecreateObstacle> {
+    let follows = |why: String| Some(RecreateObstacle { why, follows_reference: true });
     let Some(unit) = unit else { return follows(format!("{name} cannot be inspected")) };
-    let named = (of.engine, of.name.clone());
-    let mut made = unit.starts.iter().filter_map(|command| wrapped::makes(command));
-    let Some(made) = made.find(|made| made.named == named) else {
-        let started = |command: &Vec<String>| wrapped::runs(command).as_ref() == Some(&named);
-        if unit.starts.iter().any(started) {
-            return Some(stays(&format!("{name} only starts an existing container")));
+    let named = (container.engine, container.name.clone());
+    let mut made =
+        unit.exec_start.iter().filter_map(|command| engine_commands::parse_run_command(command));
+    let Some(made) = made.find(|made| made.container == named) else {
+        let started = |command: &Vec<String>| {
+            engine_commands::container_named_by_command(command).as_ref() == Some(&named)
+        };
+        if unit.exec_start.iter().any(started) {
+            return Some(obstacle_keeping_old_image(&format!(
+                "{name} only starts an existing container"
+            )));
         }
         return follows(format!("the command of {name} does not name the container"));
     };
     if any_matches(never, name) {
         follows(format!("{name} is listed in services.never"))
-    } else if made.pulls || unit.before.iter().flatten().any(|word| word.contains("pull")) {
+    } else if made.pulls_at_start
+        || unit.exec_start_pre.iter().flatten().any(|word| word.contains("pull"))
+    {
         follows(format!("{name} pulls the image at each start, so it cannot be rolled back"))
-    } else if !made.clears && !unit.ends.iter().any(|command| wrapped::removes(command, &named)) {
+    } else if !made.removes_old_container
+        && !unit.exec_stop.iter().any(|command| engine_commands::removes_container(command, &named))
+    {
         follows(format!("{name} does not remove the old container"))
     } else {
         None
     }
 }
 
-fn stays(why: &str) -> Obstacle {
-    Obstacle { why: why.to_owned(), follows: false }
+fn obstacle_keeping_old_image(why: &str) -> RecreateObstacle {
+    RecreateObstacle { why: why.to_owned(), follows_reference: false }
 }
 
 /// Sorts the changes, and the containers within each change, so that dependencies come first. See
 /// [`ContainerStartOrder`].
 #[must_use]
-pub fn in_order(record: &Record, mut changes: Vec<Change>) -> Vec<Change> {
+pub fn sort_by_dependencies(
+    record: &WorkloadRecord,
+    mut changes: Vec<ContainerImageChange>,
+) -> Vec<ContainerImageChange> {
     let all = &record.containers;
-    let needs = Order::of(all).needs;
-    let mut places: Vec<usize> = Vec::new();
+    let needs = ContainerStartOrder::from_containers(all).dependencies;
+    let mut sorted: Vec<usize> = Vec::new();
     // The dependency graph has no cycles, so each iteration finds another container until all are
     // sorted.
-    while let Some(next) = (0..all.len())
-        .find(|at| !places.contains(at) && needs[*at].iter().all(|need| places.contains(&need.on)))
-    {
-        places.push(next);
+    while let Some(next) = (0..all.len()).find(|at| {
+        !sorted.contains(at) && needs[*at].iter().all(|need| sorted.contains(&need.index))
+    }) {
+        sorted.push(next);
     }
-    let place = |engine: Engine, name: &str| {
-        places.iter().position(|at| all[*at].engine == engine && all[*at].name == name)
+    let rank = |engine: Engine, name: &str| {
+        sorted.iter().position(|at| all[*at].engine == engine && all[*at].name == name)
     };
     for change in &mut changes {
         let engine = change.engine;
-        change.containers.sort_by_key(|own| place(engine, &own.name));
+        change.containers.sort_by_key(|container| rank(engine, &container.name));
     }
-    changes.sort_by_key(|c| c.containers.first().and_then(|own| place(c.engine, &own.name)));
+    changes.sort_by_key(|c| {
+        c.containers.first().and_then(|container| rank(c.engine, &container.name))
+    });
     changes
 }
 
-impl Change {
+impl ContainerImageChange {
     /// Returns whether both changes concern the same image reference in the same engine.
     #[must_use]
-    pub fn is_about(&self, other: &Self) -> bool {
-        self.engine == other.engine && is_same(&self.reference, &other.reference)
+    pub fn has_same_reference(&self, other: &Self) -> bool {
+        self.engine == other.engine && is_same_reference(&self.reference, &other.reference)
     }
 }
 
@@ -275,64 +300,70 @@ pub enum CycleState {
     Failed,
 }
 
-impl Journal {
+impl RecreateJournal {
     /// Returns the changes whose rollback has not finished.
     #[must_use]
-    pub fn left(&self) -> Vec<Change> {
-        let left = |change: &&Change| matches!(change.step, Step::GoingBack { .. });
-        self.changes.iter().filter(left).cloned().collect()
+    pub fn pending_rollbacks(&self) -> Vec<ContainerImageChange> {
+        let is_pending = |change: &&ContainerImageChange| {
+            matches!(change.step, ImageChangeStep::RollingBack { .. })
+        };
+        self.changes.iter().filter(is_pending).cloned().collect()
     }
 
     /// Records a pull, replacing any earlier pull of the same reference.
-    pub fn note_pulled(&mut self, pulled: Pulled) {
+    pub fn record_pull(&mut self, pulled: PulledImage) {
         self.forget_pulled(pulled.engine, &pulled.reference);
         self.pulled.push(pulled);
     }
 
     fn forget_pulled(&mut self, engine: Engine, reference: &str) {
-        self.pulled.retain(|p| p.engine != engine || !is_same(&p.reference, reference));
+        self.pulled.retain(|p| p.engine != engine || !is_same_reference(&p.reference, reference));
     }
 
     /// Returns the most recent pull of `reference`.
     #[must_use]
-    pub fn pulled(&self, engine: Engine, reference: &str) -> Option<&Pulled> {
-        self.pulled.iter().find(|p| p.engine == engine && is_same(&p.reference, reference))
+    pub fn last_pull(&self, engine: Engine, reference: &str) -> Option<&PulledImage> {
+        self.pulled
+            .iter()
+            .find(|p| p.engine == engine && is_same_reference(&p.reference, reference))
     }
 
     /// Returns why the image `id` is denied for `reference`, or `None` if it is allowed.
     #[must_use]
-    pub fn denied(&self, engine: Engine, reference: &str, id: &str) -> Option<&str> {
-        let same =
-            |d: &&Denied| d.engine == engine && is_same(&d.reference, reference) && d.id == id;
+    pub fn denial_reason(&self, engine: Engine, reference: &str, id: &str) -> Option<&str> {
+        let same = |d: &&DeniedContainerImage| {
+            d.engine == engine && is_same_reference(&d.reference, reference) && d.id == id
+        };
         self.denied.iter().find(same).map(|denied| denied.why.as_str())
     }
 
     /// Marks the change at `index` as rolling back. If `why` is given, the new image caused or may
     /// have caused a failure, and is denied.
-    pub fn go_back(&mut self, at: usize, why: Option<String>) {
-        let Some(change) = self.changes.get_mut(at) else { return };
-        let Change { engine, reference, new, step, .. } = change.clone();
-        let before = if let Step::GoingBack { tries, .. } = step { tries } else { 0 };
-        change.step = Step::GoingBack { why: why.clone(), tries: before.saturating_add(1) };
+    pub fn begin_rollback(&mut self, index: usize, why: Option<String>) {
+        let Some(change) = self.changes.get_mut(index) else { return };
+        let ContainerImageChange { engine, reference, new, step, .. } = change.clone();
+        let before = if let ImageChangeStep::RollingBack { tries, .. } = step { tries } else { 0 };
+        change.step =
+            ImageChangeStep::RollingBack { why: why.clone(), tries: before.saturating_add(1) };
         if let Some(why) = why
-            && self.denied(engine, &reference, &new).is_none()
+            && self.denial_reason(engine, &reference, &new).is_none()
         {
-            self.denied.push(Denied { engine, reference, id: new, why });
+            self.denied.push(DeniedContainerImage { engine, reference, id: new, why });
         }
     }
 
     /// Gives up on rolling back the change at `index`, and records the reason.
-    pub fn leave(&mut self, at: usize, left: String) {
-        let Some(change) = self.changes.get_mut(at) else { return };
-        if let Step::GoingBack { why, .. } = change.step.clone() {
-            change.step = Step::Back { why, left: Some(left) };
+    pub fn abandon_rollback(&mut self, index: usize, reason: String) {
+        let Some(change) = self.changes.get_mut(index) else { return };
+        if let ImageChangeStep::RollingBack { why, .. } = change.step.clone() {
+            change.step = ImageChangeStep::RollbackEnded { why, abandon_reason: Some(reason) };
         }
     }
 
     /// Ends the cycle and clears its changes. Returns whether the journal was modified.
-    pub fn settle(&mut self) -> bool {
+    pub fn finish_cycle(&mut self) -> bool {
         let changes = std::mem::take(&mut self.changes);
-        for Change { engine, reference, .. } in &changes {
+        for ContainerImageChange { engine, reference, .. } in &changes {
             self.forget_pulled(*engine, reference);
         }
         self.cycle.take().is_some() || !changes.is_empty()
@@ -341,20 +372,24 @@ impl Journal {
     /// Returns a message for each unfinished rollback. Unless the cycle has already failed, it also
     /// returns one for each new image that failed, which makes the cycle fail.
     #[must_use]
-    pub fn failing(&self, cycle: CycleState) -> Vec<String> {
-        let sentence = |change: &Change| {
-            let Change { engine, reference, old, new, step, .. } = change;
-            let (old, new) = (short(old), short(new));
+    pub fn failure_messages(&self, cycle: CycleState) -> Vec<String> {
+        let sentence = |change: &ContainerImageChange| {
+            let ContainerImageChange { engine, reference, old, new, step, .. } = change;
+            let (old, new) = (short_image_id(old), short_image_id(new));
             match step {
-                Step::GoingBack { .. } => {
-                    Some(format!("{reference} ({engine}) cannot be rolled back from {new} to {old}"))
-                }
-                Step::Back { why: Some(why), left } if cycle == CycleState::Running => {
+                ImageChangeStep::RollingBack { .. } => Some(format!(
+                    "{reference} ({engine}) cannot be rolled back from {new} to {old}"
+                )),
+                ImageChangeStep::RollbackEnded { why: Some(why), abandon_reason: left }
+                    if cycle == CycleState::Running =>
+                {
                     let now = left.as_ref().map_or_else(
                         || format!("rolled back to {old}"),
                         |left| format!("not rolled back, because {left}"),
                     );
-                    Some(format!("{reference} ({engine}): the new image {new} failed ({why}); {now}"))
+                    Some(format!(
+                        "{reference} ({engine}): the new image {new} failed ({why}); {now}"
+                    ))
                 }
                 _ => None,
             }
@@ -367,56 +402,61 @@ impl Journal {
 mod tests {
     use super::*;
     use crate::workloads::{
-        container::{Compose, testing::running},
+        container::{ComposeLabels, testing::running_container},
         record::Units,
-        unit::testing::{service, words},
+        unit::testing::{running_service, to_strings},
     };
 
-    fn record(containers: &[crate::workloads::record::Container]) -> Record {
-        Record::of("b".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), containers)
+    fn record(containers: &[crate::workloads::record::Container]) -> WorkloadRecord {
+        WorkloadRecord::new("b".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), containers)
     }
 
-    fn web(edit: impl FnOnce(&mut RecordedContainer)) -> Record {
-        let mut record = record(&[running("web")]);
+    fn web(edit: impl FnOnce(&mut RecordedContainer)) -> WorkloadRecord {
+        let mut record = record(&[running_container("web")]);
         edit(&mut record.containers[0]);
         record
     }
 
-    fn of_unit(command: &str, ends: &[&str], never: &[&str]) -> Option<Obstacle> {
+    fn obstacle_for_unit(command: &str, ends: &[&str], never: &[&str]) -> Option<RecreateObstacle> {
         let record = web(|web| web.unit = Some("web.service".to_owned()));
         let starts = vec![command.split(' ').map(str::to_owned).collect()];
         let ends = ends.iter().map(|end| end.split(' ').map(str::to_owned).collect()).collect();
-        let unit = crate::workloads::record::Unit { starts, ends, ..service("web.service") };
-        obstacle(&record.containers[0], &record, Some(&unit), &words(never))
+        let unit = crate::workloads::record::SystemdUnit {
+            exec_start: starts,
+            exec_stop: ends,
+            ..running_service("web.service")
+        };
+        find_recreate_obstacle(&record.containers[0], &record, Some(&unit), &to_strings(never))
     }
 
     #[test]
-    fn a_unit_that_has_its_image_pulled_before_each_start_leaves_no_way_back() {
+    fn unit_that_pulls_before_each_start_is_an_obstacle() {
         let record = web(|web| web.unit = Some("web.service".to_owned()));
-        let unit = |before: &[&str]| crate::workloads::record::Unit {
-            starts: vec![words(&["docker", "run", "--rm", "--name", "web", "x"])],
-            before: vec![words(before)],
-            ..service("web.service")
+        let unit = |before: &[&str]| crate::workloads::record::SystemdUnit {
+            exec_start: vec![to_strings(&["docker", "run", "--rm", "--name", "web", "x"])],
+            exec_start_pre: vec![to_strings(before)],
+            ..running_service("web.service")
         };
-        let against = |before: &[&str]| {
-            obstacle(&record.containers[0], &record, Some(&unit(before)), &[])
+        let obstacle_reason = |before: &[&str]| {
+            find_recreate_obstacle(&record.containers[0], &record, Some(&unit(before)), &[])
                 .map(|found| found.why)
         };
-        let why =
-            Some("web.service pulls the image at each start, so it cannot be rolled back".to_owned());
-        assert_eq!(against(&["/usr/bin/docker", "pull", "x"]), why);
-        assert_eq!(against(&["/bin/sh", "-c", "docker image pull x || true"]), why);
-        assert_eq!(against(&["/usr/bin/docker", "rm", "-f", "web"]), None);
+        let why = Some(
+            "web.service pulls the image at each start, so it cannot be rolled back".to_owned(),
+        );
+        assert_eq!(obstacle_reason(&["/usr/bin/docker", "pull", "x"]), why);
+        assert_eq!(obstacle_reason(&["/bin/sh", "-c", "docker image pull x || true"]), why);
+        assert_eq!(obstacle_reason(&["/usr/bin/docker", "rm", "-f", "web"]), None);
     }
 
     #[test]
-    fn a_unit_that_makes_its_container_anew_makes_it_of_the_new_image() {
-        assert_eq!(of_unit("docker run --rm --name web x", &[], &["db.service"]), None);
-        assert_eq!(of_unit("docker run --name web x", &["docker rm web"], &[]), None);
+    fn unit_that_recreates_its_container_is_no_obstacle() {
+        assert_eq!(obstacle_for_unit("docker run --rm --name web x", &[], &["db.service"]), None);
+        assert_eq!(obstacle_for_unit("docker run --name web x", &["docker rm web"], &[]), None);
     }
 
     #[test]
-    fn a_unit_that_would_bring_the_old_container_back_or_leave_no_way_back_is_no_maker() {
+    fn unit_that_keeps_the_old_container_or_prevents_rollback_is_an_obstacle() {
         let cases = [
             (
                 "docker start -a web",
@@ -425,26 +465,37 @@ mod tests {
                 false,
             ),
             ("docker run --name web x", &[], "web.service does not remove the old container", true),
-            ("docker run --rm x", &[], "the command of web.service does not name the container", true),
+            (
+                "docker run --rm x",
+                &[],
+                "the command of web.service does not name the container",
+                true,
+            ),
             (
                 "docker run --rm --pull=always --name web x",
                 &[],
                 "web.service pulls the image at each start, so it cannot be rolled back",
                 true,
             ),
-            ("docker run --rm --name web x", &["web*"], "web.service is listed in services.never", true),
+            (
+                "docker run --rm --name web x",
+                &["web*"],
+                "web.service is listed in services.never",
+                true,
+            ),
         ];
         for (command, never, why, follows) in cases {
-            let expected = Obstacle { why: why.to_owned(), follows };
-            assert_eq!(of_unit(command, &[], never), Some(expected), "{command}");
+            let expected = RecreateObstacle { why: why.to_owned(), follows_reference: follows };
+            assert_eq!(obstacle_for_unit(command, &[], never), Some(expected), "{command}");
         }
     }
 
     #[test]
-    fn what_nobody_owns_what_is_ill_and_what_others_hang_on_is_left_alone() {
-        let compose = || Some(Compose::new("shop", "web", None));
-        let why = |record: Record| {
-            obstacle(&record.containers[0], &record, None, &[]).map(|obstacle| obstacle.why)
+    fn unowned_unhealthy_or_shared_containers_are_not_recreated() {
+        let compose = || Some(ComposeLabels::new("shop", "web", None));
+        let why = |record: WorkloadRecord| {
+            find_recreate_obstacle(&record.containers[0], &record, None, &[])
+                .map(|obstacle| obstacle.why)
         };
         assert_eq!(why(web(|web| web.compose = compose())), None);
         let nobody = why(web(|_| ())).unwrap();
@@ -454,44 +505,48 @@ mod tests {
             web.engine = Engine::Podman;
         }));
         assert_eq!(podman.unwrap(), "Compose projects can be recreated only with Docker");
-        let ill = why(web(|web| {
+        let unhealthy = why(web(|web| {
             web.compose = compose();
             web.unhealthy = true;
         }));
-        assert_eq!(ill.unwrap(), "it is already unhealthy");
-        let left = why(web(|web| {
+        assert_eq!(unhealthy.unwrap(), "it is already unhealthy");
+        let unchecked = why(web(|web| {
             web.compose = compose();
-            web.restore = Restore::No;
+            web.restore = RestoreMode::No;
         }));
-        assert_eq!(left.unwrap(), "its health is not checked (restore=no)");
-        let mut joined = record(&[running("web"), running("sidecar")]);
+        assert_eq!(unchecked.unwrap(), "its health is not checked (restore=no)");
+        let mut joined = record(&[running_container("web"), running_container("sidecar")]);
         let at = |name: &str| joined.containers.iter().position(|c| c.name == name).unwrap();
-        let (own, other) = (at("web"), at("sidecar"));
-        joined.containers[own].compose = compose();
-        joined.containers[other].joins = vec!["web".to_owned()];
-        let found = obstacle(&joined.containers[own], &joined, None, &[]).unwrap();
+        let (web_index, sidecar_index) = (at("web"), at("sidecar"));
+        joined.containers[web_index].compose = compose();
+        joined.containers[sidecar_index].shares_with = vec!["web".to_owned()];
+        let found =
+            find_recreate_obstacle(&joined.containers[web_index], &joined, None, &[]).unwrap();
         assert_eq!(found.why, "sidecar shares its namespaces or volumes");
     }
 
-    fn change(reference: &str, containers: &[&str]) -> Change {
-        Change {
+    fn change(reference: &str, containers: &[&str]) -> ContainerImageChange {
+        ContainerImageChange {
             engine: Engine::Docker,
             reference: reference.to_owned(),
             old: "0".repeat(64),
             new: "1".repeat(64),
             containers: containers
                 .iter()
-                .map(|name| Remade { name: (*name).to_owned(), maker: Maker::Unit(String::new()) })
+                .map(|name| ContainerToRecreate {
+                    name: (*name).to_owned(),
+                    recreator: Recreator::Unit(String::new()),
+                })
                 .collect(),
-            step: Step::Planned,
+            step: ImageChangeStep::Planned,
         }
     }
 
     #[test]
-    fn what_others_need_is_made_anew_first() {
+    fn dependencies_are_recreated_first() {
         let needs = |service: &str, on: Option<&str>| crate::workloads::record::Container {
-            compose: Some(Compose::new("shop", service, on)),
-            ..running(service)
+            compose: Some(ComposeLabels::new("shop", service, on)),
+            ..running_container(service)
         };
         let all = [
             needs("a", Some("b:service_started:false")),
@@ -499,60 +554,73 @@ mod tests {
             needs("c", Some("a")),
         ];
         let changes = vec![change("x:1", &["c", "a"]), change("y:1", &["b"])];
-        let ordered = in_order(&record(&all), changes);
+        let ordered = sort_by_dependencies(&record(&all), changes);
         let names: Vec<_> = ordered
             .iter()
-            .map(|c| c.containers.iter().map(|own| own.name.as_str()).collect::<Vec<_>>().join(" "))
+            .map(|c| {
+                c.containers
+                    .iter()
+                    .map(|container| container.name.as_str())
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            })
             .collect();
         assert_eq!(names, ["b", "a c"]);
     }
 
     #[test]
-    fn an_image_that_did_not_do_is_denied_until_there_is_a_third_one() {
-        let mut journal = Journal { changes: vec![change("x:1", &["a"])], ..Journal::default() };
-        journal.go_back(0, None);
-        assert_eq!(journal.left(), journal.changes);
+    fn failed_image_is_denied_but_a_later_image_is_not() {
+        let mut journal =
+            RecreateJournal { changes: vec![change("x:1", &["a"])], ..RecreateJournal::default() };
+        journal.begin_rollback(0, None);
+        assert_eq!(journal.pending_rollbacks(), journal.changes);
         let stuck = "x:1 (docker) cannot be rolled back from 111111111111 to 000000000000";
-        assert!(journal.failing(CycleState::Failed) == [stuck] && journal.denied.is_empty());
-        journal.changes[0].step = Step::Back { why: None, left: None };
-        assert!(journal.failing(CycleState::Running).is_empty());
-        journal.go_back(0, Some("it is gone".to_owned()));
-        journal.go_back(0, Some("again".to_owned()));
-        let mut given_up = journal.clone();
-        given_up.leave(0, "the old image is gone".to_owned());
-        let said = "x:1 (docker): the new image 111111111111 failed (again); not rolled back, because the old image is gone";
-        assert_eq!(
-            (given_up.failing(CycleState::Running), given_up.left()),
-            (vec![said.to_owned()], vec![])
-        );
-        journal.changes[0].step = Step::Back { why: Some("again".to_owned()), left: None };
-        let denied =
-            |id: &str| journal.denied(Engine::Docker, "docker.io/library/x:1", &id.repeat(64));
-        assert_eq!((denied("1"), denied("2")), (Some("it is gone"), None));
-        let said = "x:1 (docker): the new image 111111111111 failed (again); rolled back to 000000000000";
-        assert_eq!(journal.failing(CycleState::Running), [said]);
-        assert!(journal.failing(CycleState::Failed).is_empty());
         assert!(
-            journal.settle()
-                && journal.failing(CycleState::Running).is_empty()
+            journal.failure_messages(CycleState::Failed) == [stuck] && journal.denied.is_empty()
+        );
+        journal.changes[0].step =
+            ImageChangeStep::RollbackEnded { why: None, abandon_reason: None };
+        assert!(journal.failure_messages(CycleState::Running).is_empty());
+        journal.begin_rollback(0, Some("it is gone".to_owned()));
+        journal.begin_rollback(0, Some("again".to_owned()));
+        let mut given_up = journal.clone();
+        given_up.abandon_rollback(0, "the old image is gone".to_owned());
+        let message = "x:1 (docker): the new image 111111111111 failed (again); not rolled back, because the old image is gone";
+        assert_eq!(
+            (given_up.failure_messages(CycleState::Running), given_up.pending_rollbacks()),
+            (vec![message.to_owned()], vec![])
+        );
+        journal.changes[0].step =
+            ImageChangeStep::RollbackEnded { why: Some("again".to_owned()), abandon_reason: None };
+        let denied = |id: &str| {
+            journal.denial_reason(Engine::Docker, "docker.io/library/x:1", &id.repeat(64))
+        };
+        assert_eq!((denied("1"), denied("2")), (Some("it is gone"), None));
+        let message =
+            "x:1 (docker): the new image 111111111111 failed (again); rolled back to 000000000000";
+        assert_eq!(journal.failure_messages(CycleState::Running), [message]);
+        assert!(journal.failure_messages(CycleState::Failed).is_empty());
+        assert!(
+            journal.finish_cycle()
+                && journal.failure_messages(CycleState::Running).is_empty()
                 && journal.denied.len() == 1
         );
-        assert!(!journal.settle());
+        assert!(!journal.finish_cycle());
     }
 
     #[test]
-    fn of_each_name_only_the_last_pull_counts() {
-        let pulled = |id: &str| Pulled {
+    fn only_the_last_pull_of_each_reference_is_kept() {
+        let pulled = |id: &str| PulledImage {
             engine: Engine::Docker,
             reference: "x:1".to_owned(),
             id: id.to_owned(),
-            stood_for: "0".to_owned(),
+            previous_id: "0".to_owned(),
             digest: None,
         };
-        let mut journal = Journal::default();
-        journal.note_pulled(pulled("1"));
-        journal.note_pulled(pulled("2"));
-        assert_eq!(journal.pulled(Engine::Docker, "x:1").map(|p| p.id.as_str()), Some("2"));
-        assert!(journal.pulled(Engine::Podman, "x:1").is_none() && journal.pulled.len() == 1);
+        let mut journal = RecreateJournal::default();
+        journal.record_pull(pulled("1"));
+        journal.record_pull(pulled("2"));
+        assert_eq!(journal.last_pull(Engine::Docker, "x:1").map(|p| p.id.as_str()), Some("2"));
+        assert!(journal.last_pull(Engine::Podman, "x:1").is_none() && journal.pulled.len() == 1);
     }
 }

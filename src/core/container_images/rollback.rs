@@ -1,77 +1,89 @@
 //! Decides whether to retry a failed rollback of a container image. Retries are limited, and stop
 //! as soon as an administrator has intervened, because another attempt would revert the manual fix.
 
-use super::recreate::{Change, Maker, Step};
-use crate::workloads::record::Record;
+use super::recreate::{ContainerImageChange, ImageChangeStep, Recreator};
+use crate::workloads::record::WorkloadRecord;
 
-pub const TRIES: u32 = 5;
+pub const MAX_ROLLBACK_ATTEMPTS: u32 = 5;
 
 /// The state of an image change's reference, containers and units after a failed rollback attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct ImageRollbackObservation {
     /// The id of the image that the reference currently points to.
-    pub stands_for: Option<String>,
+    pub current_image_id: Option<String>,
     /// Whether the old image still exists locally.
-    pub old_is_here: bool,
+    pub old_image_exists: bool,
     /// The name and image id of each affected container that still exists.
     pub containers: Vec<(String, String)>,
     /// The units that should recreate the containers but are not loaded in systemd.
-    pub not_loaded: Vec<String>,
+    pub unloaded_units: Vec<String>,
 }
 
 /// How to proceed after a failed attempt to roll back a container image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum ImageRollbackAction {
     /// Attempt the rollback again now.
-    Again,
+    Retry,
     /// Wait, because the container engine is not running and nothing can be inspected or changed.
-    Later,
+    Wait,
     /// Give up on the rollback for the given reason, and leave everything as it is.
-    Leave(String),
+    Abandon(String),
 }
 
 /// Decides how to proceed with an unfinished rollback. `observed` is `None` if the container engine
 /// is not running. `record` lists the workloads that ran before the update.
 #[must_use]
-pub fn next(change: &Change, record: &Record, seen: Option<&Seen>) -> Next {
-    let Some(seen) = seen else { return without_engine(change, record) };
-    let Change { old, new, step, .. } = change;
+pub fn next_rollback_action(
+    change: &ContainerImageChange,
+    record: &WorkloadRecord,
+    observed: Option<&ImageRollbackObservation>,
+) -> ImageRollbackAction {
+    let Some(observed) = observed else { return action_without_engine(change, record) };
+    let ContainerImageChange { old, new, step, .. } = change;
     let ours = |id: &String| id == old || id == new;
-    let other = seen.containers.iter().find(|(_, id)| !ours(id)).map(|(name, _)| name);
-    let why = match (&seen.stands_for, other, seen.not_loaded.first()) {
-        _ if !seen.old_is_here => "the old image is gone".to_owned(),
+    let other = observed.containers.iter().find(|(_, id)| !ours(id)).map(|(name, _)| name);
+    let why = match (&observed.current_image_id, other, observed.unloaded_units.first()) {
+        _ if !observed.old_image_exists => "the old image is gone".to_owned(),
         (None, ..) => "the image name no longer refers to any image".to_owned(),
-        (Some(id), ..) if !ours(id) => "the image name now refers to neither the old nor the new image".to_owned(),
+        (Some(id), ..) if !ours(id) => {
+            "the image name now refers to neither the old nor the new image".to_owned()
+        }
         (_, Some(container), _) => format!("{container} uses neither the old nor the new image"),
         (.., Some(unit)) => format!("{unit} is no longer loaded"),
-        _ if matches!(step, Step::GoingBack { tries, .. } if *tries >= TRIES) => {
-            format!("{TRIES} attempts have failed")
+        _ if matches!(step, ImageChangeStep::RollingBack { tries, .. } if *tries >= MAX_ROLLBACK_ATTEMPTS) =>
+        {
+            format!("{MAX_ROLLBACK_ATTEMPTS} attempts have failed")
         }
-        _ => return Next::Again,
+        _ => return ImageRollbackAction::Retry,
     };
-    Next::Leave(why)
+    ImageRollbackAction::Abandon(why)
 }
 
 /// Waits for a stopped engine only if the workload record lists containers of that engine. An
 /// engine that was removed for good has none in later records.
-fn without_engine(change: &Change, record: &Record) -> Next {
+fn action_without_engine(
+    change: &ContainerImageChange,
+    record: &WorkloadRecord,
+) -> ImageRollbackAction {
     let engine = change.engine;
-    if record.containers.iter().any(|own| own.engine == engine) {
-        Next::Later
+    if record.containers.iter().any(|container| container.engine == engine) {
+        ImageRollbackAction::Wait
     } else {
-        Next::Leave(format!("{engine} is not running, and had no running containers before"))
+        ImageRollbackAction::Abandon(format!(
+            "{engine} is not running, and had no running containers before"
+        ))
     }
 }
 
-impl Change {
+impl ContainerImageChange {
     /// Returns the systemd units that recreate the containers of this change.
     #[must_use]
-    pub fn units(&self) -> Vec<String> {
-        let unit = |maker: &Maker| match maker {
-            Maker::Unit(unit) => Some(unit.clone()),
-            Maker::Compose(_) => None,
+    pub fn recreating_units(&self) -> Vec<String> {
+        let unit = |maker: &Recreator| match maker {
+            Recreator::Unit(unit) => Some(unit.clone()),
+            Recreator::Compose(_) => None,
         };
-        self.containers.iter().filter_map(|own| unit(&own.maker)).collect()
+        self.containers.iter().filter_map(|container| unit(&container.recreator)).collect()
     }
 }
 
@@ -81,73 +93,93 @@ mod tests {
 
     use super::*;
     use crate::{
-        container_images::recreate::Remade,
+        container_images::recreate::ContainerToRecreate,
         workloads::{
-            container::{Engine, testing::running},
+            container::{Engine, testing::running_container},
             record::Units,
         },
     };
 
-    fn change(tries: u32) -> Change {
-        let maker = Maker::Unit("web.service".to_owned());
-        Change {
+    fn change(tries: u32) -> ContainerImageChange {
+        let maker = Recreator::Unit("web.service".to_owned());
+        ContainerImageChange {
             engine: Engine::Docker,
             reference: "x:1".to_owned(),
             old: "old".to_owned(),
             new: "new".to_owned(),
-            containers: vec![Remade { name: "web".to_owned(), maker }],
-            step: Step::GoingBack { why: Some("it is unhealthy".to_owned()), tries },
+            containers: vec![ContainerToRecreate { name: "web".to_owned(), recreator: maker }],
+            step: ImageChangeStep::RollingBack { why: Some("it is unhealthy".to_owned()), tries },
         }
     }
 
-    fn record(of: &[&str]) -> Record {
-        let containers: Vec<_> = of.iter().map(|name| running(name)).collect();
-        Record::of("b".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), &containers)
+    fn record(names: &[&str]) -> WorkloadRecord {
+        let containers: Vec<_> = names.iter().map(|name| running_container(name)).collect();
+        WorkloadRecord::new("b".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), &containers)
     }
 
-    fn seen(edit: impl FnOnce(&mut Seen)) -> Seen {
-        let mut seen = Seen {
-            stands_for: Some("new".to_owned()),
-            old_is_here: true,
+    fn observation(edit: impl FnOnce(&mut ImageRollbackObservation)) -> ImageRollbackObservation {
+        let mut seen = ImageRollbackObservation {
+            current_image_id: Some("new".to_owned()),
+            old_image_exists: true,
             containers: vec![("web".to_owned(), "new".to_owned())],
-            not_loaded: Vec::new(),
+            unloaded_units: Vec::new(),
         };
         edit(&mut seen);
         seen
     }
 
-    fn after(tries: u32, edit: impl FnOnce(&mut Seen)) -> Next {
-        next(&change(tries), &record(&["web"]), Some(&seen(edit)))
+    fn action_after(
+        tries: u32,
+        edit: impl FnOnce(&mut ImageRollbackObservation),
+    ) -> ImageRollbackAction {
+        next_rollback_action(&change(tries), &record(&["web"]), Some(&observation(edit)))
     }
 
     #[test]
-    fn what_is_still_between_its_two_images_is_tried_again_a_few_times() {
-        assert_eq!(after(1, |_| ()), Next::Again);
-        assert_eq!(after(1, |seen| seen.stands_for = Some("old".to_owned())), Next::Again);
-        assert_eq!(after(1, |seen| seen.containers[0].1 = "old".to_owned()), Next::Again);
-        assert_eq!(after(TRIES - 1, |seen| seen.containers.clear()), Next::Again);
-        assert_eq!(after(TRIES, |_| ()), Next::Leave("5 attempts have failed".to_owned()));
+    fn unfinished_rollback_is_retried_a_limited_number_of_times() {
+        assert_eq!(action_after(1, |_| ()), ImageRollbackAction::Retry);
+        assert_eq!(
+            action_after(1, |seen| seen.current_image_id = Some("old".to_owned())),
+            ImageRollbackAction::Retry
+        );
+        assert_eq!(
+            action_after(1, |seen| seen.containers[0].1 = "old".to_owned()),
+            ImageRollbackAction::Retry
+        );
+        assert_eq!(
+            action_after(MAX_ROLLBACK_ATTEMPTS - 1, |seen| seen.containers.clear()),
+            ImageRollbackAction::Retry
+        );
+        assert_eq!(
+            action_after(MAX_ROLLBACK_ATTEMPTS, |_| ()),
+            ImageRollbackAction::Abandon("5 attempts have failed".to_owned())
+        );
     }
 
     #[test]
-    fn what_somebody_else_has_changed_is_left_to_them() {
-        let leave = |why: &str| Next::Leave(why.to_owned());
-        let gone = after(1, |seen| seen.old_is_here = false);
+    fn rollback_is_abandoned_after_manual_changes() {
+        let leave = |why: &str| ImageRollbackAction::Abandon(why.to_owned());
+        let gone = action_after(1, |seen| seen.old_image_exists = false);
         assert_eq!(gone, leave("the old image is gone"));
-        let unnamed = after(1, |seen| seen.stands_for = None);
+        let unnamed = action_after(1, |seen| seen.current_image_id = None);
         assert_eq!(unnamed, leave("the image name no longer refers to any image"));
-        let moved = after(1, |seen| seen.stands_for = Some("third".to_owned()));
+        let moved = action_after(1, |seen| seen.current_image_id = Some("third".to_owned()));
         assert_eq!(moved, leave("the image name now refers to neither the old nor the new image"));
-        let fixed = after(1, |seen| seen.containers[0].1 = "third".to_owned());
+        let fixed = action_after(1, |seen| seen.containers[0].1 = "third".to_owned());
         assert_eq!(fixed, leave("web uses neither the old nor the new image"));
-        let dropped = after(1, |seen| seen.not_loaded = vec!["web.service".to_owned()]);
+        let dropped = action_after(1, |seen| seen.unloaded_units = vec!["web.service".to_owned()]);
         assert_eq!(dropped, leave("web.service is no longer loaded"));
     }
 
     #[test]
-    fn an_engine_that_is_not_at_work_is_waited_for_unless_nothing_ran_in_it() {
-        assert_eq!(next(&change(TRIES), &record(&["web"]), None), Next::Later);
-        let gone = Next::Leave("docker is not running, and had no running containers before".to_owned());
-        assert_eq!(next(&change(1), &record(&[]), None), gone);
+    fn stopped_engine_is_waited_for_only_if_it_had_containers() {
+        assert_eq!(
+            next_rollback_action(&change(MAX_ROLLBACK_ATTEMPTS), &record(&["web"]), None),
+            ImageRollbackAction::Wait
+        );
+        let gone = ImageRollbackAction::Abandon(
+            "docker is not running, and had no running containers before".to_owned(),
+        );
+        assert_eq!(next_rollback_action(&change(1), &record(&[]), None), gone);
     }
 }

@@ -2,14 +2,14 @@
 //! continue the cycle of the machine that it was copied from.
 
 use super::{
-    identity::{Fingerprint, Identity, Origin, abandoned_cycle},
+    identity::{Fingerprint, Identity, StateOrigin, abandoned_cycle_verdict},
     state::{Phase, State},
 };
 use crate::time::{BootId, Now};
 
 /// The facts that the agent observes when it starts.
 #[derive(Clone, Debug)]
-pub struct Startup {
+pub struct StartupFacts {
     pub fingerprint: Fingerprint,
     /// The id of the current boot.
     pub boot: BootId,
@@ -25,11 +25,15 @@ pub struct Startup {
 /// Determines which machine wrote `state`. Returns `None` for a state written by version 0.1, which
 /// stored no identity.
 #[must_use]
-pub fn origin(state: &State, fingerprint: &Fingerprint, boot: &BootId) -> Option<Origin> {
+pub fn state_origin(
+    state: &State,
+    fingerprint: &Fingerprint,
+    boot: &BootId,
+) -> Option<StateOrigin> {
     let recorded = &state.identity.as_ref()?.fingerprint;
     // A clone has to boot its copy of the disk, so an unchanged boot id rules out a clone.
-    if state.boot_id.same_kernel(boot) && recorded.node == fingerprint.node {
-        return Some(Origin::ThisMachine);
+    if state.boot_id.is_same_kernel_boot(boot) && recorded.node == fingerprint.node {
+        return Some(StateOrigin::ThisMachine);
     }
     Some(recorded.origin(fingerprint))
 }
@@ -37,26 +41,27 @@ pub fn origin(state: &State, fingerprint: &Fingerprint, boot: &BootId) -> Option
 /// Returns the state that the starting agent resumes from: the `stored` state, or a new one if
 /// there is none or the disk was cloned.
 #[must_use]
-pub fn adopt(stored: Option<State>, startup: &Startup) -> State {
+pub fn adopt_state(stored: Option<State>, startup: &StartupFacts) -> State {
     let Some(mut state) = stored else { return new_state(startup, startup.cloud_instance) };
-    let origin = origin(&state, &startup.fingerprint, &startup.boot);
-    if origin == Some(Origin::AnotherMachine) {
+    let origin = state_origin(&state, &startup.fingerprint, &startup.boot);
+    if origin == Some(StateOrigin::AnotherMachine) {
         return state_of_clone(state, startup);
     }
     let mut identity = state.identity.take().unwrap_or_else(|| new_identity(startup));
     identity.fingerprint = startup.fingerprint.clone();
-    state.outage = state.outage_in(&startup.boot, startup.now.wall).filter(|_| startup.in_fleet);
+    state.outage =
+        state.outage_at_startup(&startup.boot, startup.now.wall).filter(|_| startup.in_fleet);
     if state.boot_id != startup.boot {
         state.outage.take_if(|_| identity.is_provisioning(startup.now.wall));
         identity.provisioned = None;
     }
     // This may be a clone, and the original machine may still be queued or hold a slot under the
     // stored nonce. Switch to a new nonce.
-    if origin == Some(Origin::Unproven)
+    if origin == Some(StateOrigin::Unproven)
         && matches!(state.phase, Phase::Queued { .. } | Phase::Leaving)
     {
         identity.nonces.retain(|nonce| *nonce != state.nonce);
-        identity.note_request(startup.random.clone(), startup.fingerprint.clone());
+        identity.record_slot_request(startup.random.clone(), startup.fingerprint.clone());
         state.nonce.clone_from(&startup.random);
     }
     State { identity: Some(identity), ..state }
@@ -73,10 +78,10 @@ pub fn joins_queue(before: &State, after: &State) -> bool {
 /// Assigns a fresh nonce to a slot request, so that no earlier clone of this disk shares it.
 pub fn renew_nonce(state: &mut State, nonce: String, fingerprint: Fingerprint) {
     state.nonce.clone_from(&nonce);
-    state.identity.get_or_insert_default().note_request(nonce, fingerprint);
+    state.identity.get_or_insert_default().record_slot_request(nonce, fingerprint);
 }
 
-fn new_identity(startup: &Startup) -> Identity {
+fn new_identity(startup: &StartupFacts) -> Identity {
     Identity {
         installation: startup.random.clone(),
         fingerprint: startup.fingerprint.clone(),
@@ -84,7 +89,7 @@ fn new_identity(startup: &Startup) -> Identity {
     }
 }
 
-fn new_state(startup: &Startup, provisioned: bool) -> State {
+fn new_state(startup: &StartupFacts, provisioned: bool) -> State {
     let provisioned = provisioned.then_some(startup.now.wall);
     State {
         identity: Some(Identity { provisioned, ..new_identity(startup) }),
@@ -94,12 +99,12 @@ fn new_state(startup: &Startup, provisioned: bool) -> State {
 
 /// Builds the state of a cloned machine: a new installation that inherits the denied plans and a
 /// half-installed plan, because those describe the copied disk.
-fn state_of_clone(template: State, startup: &Startup) -> State {
+fn state_of_clone(template: State, startup: &StartupFacts) -> State {
     let mut state = new_state(startup, true);
     if let (Some(own), Some(copied)) = (&mut state.identity, &template.identity)
-        && template.phase.held().is_some()
+        && template.phase.job_holding_slot().is_some()
     {
-        let verdict = abandoned_cycle(&copied.fingerprint, template.phase.word());
+        let verdict = abandoned_cycle_verdict(&copied.fingerprint, template.phase.name());
         own.abandoned = Some(verdict.since(startup.now.wall));
     }
     // The executor refuses to stage a half-installed plan again. The clone completes it with a slot of its own.

@@ -43,9 +43,9 @@ pub enum Effect {
     /// Install exactly the staged packages.
     Apply(PlanId),
     /// Roll back a plan to exactly the packages that were installed before it.
-    Undo(PlanId),
+    RollBack(PlanId),
     /// Determine whether the machine needs a reboot.
-    ReadEvidence,
+    ReadRebootEvidence,
     /// Complete half-installed packages as far as possible, then determine whether the machine
     /// needs a reboot.
     Repair,
@@ -59,7 +59,7 @@ pub enum Effect {
     },
     /// Fetch the result of an installation during boot, and complete the installation if it was
     /// interrupted.
-    Finish(PlanId),
+    FinishApplyAtBoot(PlanId),
     /// Start the recorded workloads that are no longer running.
     Restore,
     /// Check the node's health against the workload record, and its installed versions against the
@@ -78,7 +78,7 @@ pub enum Effect {
 impl Effect {
     /// Returns the effect's stable name, for logs and tests.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Self::Check => "check",
             Self::Stage(_) => "stage",
@@ -89,12 +89,12 @@ impl Effect {
             Self::Drain => "drain",
             Self::Record => "record",
             Self::Apply(_) => "apply",
-            Self::Undo(_) => "undo",
-            Self::ReadEvidence => "read-evidence",
+            Self::RollBack(_) => "undo",
+            Self::ReadRebootEvidence => "read-evidence",
             Self::Repair => "repair",
             Self::Reboot(_) => "reboot",
             Self::ApplyAtBoot { .. } => "apply-at-boot",
-            Self::Finish(_) => "finish",
+            Self::FinishApplyAtBoot(_) => "finish",
             Self::Restore => "restore",
             Self::Verify(_) => "verify",
             Self::Confirm(_) => "confirm",

@@ -7,16 +7,17 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    blocker::Blocker, command::News, effect::EffectId, job::Accepted, rollback::RollbackRequest,
+    blocker::Blocker, command::CommandEvent, effect::EffectId, job::Acceptance,
+    rollback::RollbackRequest,
 };
 use crate::{
-    lock::semaphore::Views,
+    lock::semaphore::GroupViews,
     packages::{
         choice::KeptBack,
         plan::{Plan, PlanId},
-        unfinished::Unfinished,
+        unfinished::UnfinishedPackages,
     },
-    workloads::health::{Awaited, Evidence, HealthReport},
+    workloads::health::{Evidence, HealthReport, StartingWorkload},
 };
 
 /// An input to the state machine.
@@ -27,29 +28,26 @@ pub enum Event {
     /// The configuration was reloaded, and the policy has been replaced.
     PolicyChanged,
     /// A snapshot of the lock store, or the error from reading it.
-    Store(Result<Views, String>),
+    Store(Result<GroupViews, String>),
     /// An administrator requests a check, a reboot, an installation or a cancellation.
-    Ask(Ask),
+    Admin(AdminRequest),
     /// An administrator allows a failed plan to be tried again.
     Allow(PlanId),
     /// An administrator requests the rollback of the last confirmed update.
     RollBack(RollbackRequest),
     /// An administrator accepts the machine's current state despite failures (`rebootctl accept`).
-    Accept(Accepted),
+    Accept(Acceptance),
     /// A `rebootctl run` command was requested or has ended, or its caller disconnected.
-    Command(News),
+    Command(CommandEvent),
     /// The result of a scan for running package managers and half-installed packages.
-    Packages(Unfinished),
+    Packages(UnfinishedPackages),
     /// An effect has completed.
-    Done {
-        id: EffectId,
-        outcome: Outcome,
-    },
+    Done { id: EffectId, outcome: EffectOutcome },
 }
 
 /// A request that an administrator makes through `rebootctl`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Ask {
+pub enum AdminRequest {
     /// Check for updates now, and stage any that are found.
     Check,
     /// Run a cycle that includes a reboot.
@@ -71,19 +69,20 @@ pub enum Ask {
 
 /// A release channel's hints for scheduling the next update check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Again {
+pub struct RecheckHint {
     /// A delay that overrides the configured check interval.
     pub wait: Option<Duration>,
     /// When the release that the channel offers to this node is expected to change.
     pub at: Option<Timestamp>,
     /// The channel could not be fetched, so the check used the previously fetched data.
     #[serde(default)]
-    #[serde(rename = "unseen")] pub unseen: bool,
+    #[serde(rename = "unseen")]
+    pub fetch_failed: bool,
 }
 
 /// The result of an effect. Each variant's comment names the effects that can produce it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Outcome {
+pub enum EffectOutcome {
     /// `Check` succeeded.
     Checked {
         /// The update to install, or `None` if there is none.
@@ -95,7 +94,7 @@ pub enum Outcome {
         /// Identifies the package selection rules that produced the plan
         /// ([`super::policy::Policy::selection_rules_id`]).
         choice: String,
-        again: Again,
+        again: RecheckHint,
     },
     /// `Stage` has downloaded and verified the plan.
     Staged,
@@ -133,16 +132,16 @@ pub enum Outcome {
     /// leave out.
     PackagesFailed(String),
     /// `RollBack` succeeded: the node has exactly the packages it had before the update.
-    Undone {
+    RolledBack {
         /// A summary of the rollback's notes, such as files that it left in place.
         notes: Option<String>,
     },
     /// `RollBack` changed nothing, because the plan cannot be rolled back.
-    UndoImpossible(String),
+    RollbackImpossible(String),
     /// `RollBack` did not complete, and may have changed the system.
-    UndoFailed(String),
+    RollbackFailed(String),
     /// `ReadRebootEvidence` or `Repair` has determined whether a reboot is needed.
-    EvidenceRead(Evidence),
+    RebootEvidenceRead(Evidence),
     /// The reboot request was accepted. The reboot may happen immediately or later.
     RebootAccepted,
     /// The reboot request was refused, so this request will not cause a reboot.
@@ -153,7 +152,7 @@ pub enum Outcome {
     Verified(HealthReport),
     /// A rollback or reboot was postponed, because it would interrupt these workloads, which are
     /// still starting.
-    Awaited(Vec<Awaited>),
+    StillStarting(Vec<StartingWorkload>),
     Confirmed,
     /// `Undrain` has put the node back into service.
     Undrained,
@@ -168,10 +167,10 @@ pub enum Outcome {
     Failed(String),
 }
 
-impl Outcome {
+impl EffectOutcome {
     /// Returns the outcome's stable name, for logs and tests.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Self::Checked { .. } => "checked",
             Self::Staged => "staged",
@@ -185,15 +184,15 @@ impl Outcome {
             Self::ApplyRefused(_) => "apply-refused",
             Self::ApplyFailed(_) => "apply-failed",
             Self::PackagesFailed(_) => "packages-failed",
-            Self::Undone { .. } => "undone",
-            Self::UndoImpossible(_) => "undo-impossible",
-            Self::UndoFailed(_) => "undo-failed",
-            Self::EvidenceRead(_) => "evidence-read",
+            Self::RolledBack { .. } => "undone",
+            Self::RollbackImpossible(_) => "undo-impossible",
+            Self::RollbackFailed(_) => "undo-failed",
+            Self::RebootEvidenceRead(_) => "evidence-read",
             Self::RebootAccepted => "reboot-accepted",
             Self::RebootRefused(_) => "reboot-refused",
             Self::Restored(_) => "restored",
             Self::Verified(_) => "verified",
-            Self::Awaited(_) => "awaited",
+            Self::StillStarting(_) => "awaited",
             Self::Confirmed => "confirmed",
             Self::Undrained => "undrained",
             Self::Released => "released",

@@ -4,42 +4,43 @@
 use super::{
     policy::Policy,
     rollback::RollbackRequest,
-    state::{Job, Purpose, State},
-    verdict::{Verdict, Word},
+    state::{Job, JobPurpose, State},
+    verdict::{Verdict, VerdictCode},
 };
 use crate::{
-    reboot::reboots::answered,
+    reboot::rate_limit::already_rebooted_for,
     time::Now,
-    window::{NotYet, Opening},
+    window::{WindowStatus, WindowWaitReason},
     workloads::health::Evidence,
 };
 
 /// Returns the job for the next cycle, or `None` if the node has no pending work.
 #[must_use]
-pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
+pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
     if let Some(command) = &state.command {
-        let (purpose, reason) = (Purpose::Command(command.caller.clone()), command.reason.clone());
-        return Some(Job { purpose, reason, now: true, ..Job::default() });
+        let (purpose, reason) =
+            (JobPurpose::Command(command.caller.clone()), command.reason.clone());
+        return Some(Job { purpose, reason, immediate: true, ..Job::default() });
     }
     let rehearsal = state.request.as_ref().is_some_and(|request| request.rehearsal);
     if let Some(rollback) = pending_rollback(state).filter(|_| !rehearsal) {
         return Some(Job {
-            purpose: Purpose::Rollback,
+            purpose: JobPurpose::Rollback,
             plan: Some(rollback.plan.clone()),
             reason: rollback.reason.clone(),
             always_reboot: state.request.is_some(),
-            now: rollback.now || state.request.as_ref().is_some_and(|request| request.now),
+            immediate: rollback.now || state.request.as_ref().is_some_and(|request| request.now),
             ..Job::default()
         });
     }
     let plan = state
         .staged
         .as_ref()
-        .filter(|staged| staged.choice == policy.choice)
+        .filter(|staged| staged.choice == policy.selection_rules_id)
         .map(|staged| &staged.plan)
         .filter(|plan| !state.denied.contains_key(&plan.id));
     let pending = pending_reboot(state);
-    let repairs = state.repairs.are_due();
+    let repairs = state.repairs.is_repair_due();
     // An installation during boot needs intact packages, so a pending repair goes first. Other
     // updates do the repair themselves.
     let plan = plan.filter(|plan| !(repairs && (policy.at_boot || plan.image.is_some())));
@@ -52,28 +53,29 @@ pub fn wanted(state: &State, policy: &Policy) -> Option<Job> {
         reasons.push("packages that are not completely installed".to_owned());
     }
     if let Some(plan) = plan {
-        reasons.push(plan.in_short());
+        reasons.push(plan.summary());
     }
     reasons.extend(pending.into_iter().flatten().cloned());
     if rehearsal {
         reasons.push("a reboot rehearsal".to_owned());
-    } else if state.request.is_some() || state.at_once.is_some() {
+    } else if state.request.is_some() || state.immediate_apply_since.is_some() {
         reasons.push("asked by an admin".to_owned());
     }
     let image = plan.is_some_and(|plan| plan.image.is_some());
     let purpose = if rehearsal {
-        Purpose::Rehearsal
+        JobPurpose::Rehearsal
     } else if image {
-        Purpose::Image
+        JobPurpose::Image
     } else {
-        Purpose::Update
+        JobPurpose::Update
     };
     Some(Job {
         purpose,
         plan: plan.map(|plan| plan.id.clone()),
         reason: reasons.join(", "),
         always_reboot: state.request.is_some(),
-        now: state.at_once.is_some() || state.request.as_ref().is_some_and(|request| request.now),
+        immediate: state.immediate_apply_since.is_some()
+            || state.request.as_ref().is_some_and(|request| request.now),
         at_boot: image || (plan.is_some() && policy.at_boot),
         ..Job::default()
     })
@@ -87,8 +89,8 @@ pub fn pending_rollback(state: &State) -> Option<&RollbackRequest> {
 
 /// Returns a job that installs a different plan, which may fix the machine after the job `failed`.
 #[must_use]
-pub fn cure(state: &State, policy: &Policy, failed: &Job) -> Option<Job> {
-    wanted(state, policy)
+pub fn recovery_job(state: &State, policy: &Policy, failed: &Job) -> Option<Job> {
+    pending_job(state, policy)
         .filter(|next| next.plan.is_some() && next.plan != failed.plan && !next.is_rollback())
 }
 
@@ -105,29 +107,41 @@ pub fn is_resumed(state: &State) -> bool {
 #[must_use]
 pub(crate) fn pending_reboot(state: &State) -> Option<&Vec<String>> {
     match &state.reboot_needed {
-        Evidence::Yes { reasons } if !answered(reasons, &state.rebooted_for) => Some(reasons),
+        Evidence::Yes { reasons } if !already_rebooted_for(reasons, &state.rebooted_for) => {
+            Some(reasons)
+        }
         Evidence::Yes { .. } | Evidence::No | Evidence::Unknown { .. } => None,
     }
 }
 
 /// Checks whether a cycle for `job` may start now. The error is the verdict that forbids it.
 pub fn may_begin(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
-    may_wait(state, policy, now, job)?;
-    match opening(policy, now, job) {
-        Some(Opening::OpenButWaiting { why: NotYet::Spread, next, .. }) => Err(Verdict::new(
-            Word::Spread,
-            format!("the window is open, but starts are staggered (schedule.spread): this node may start {}", when(next)),
-        )),
+    may_stay_queued(state, policy, now, job)?;
+    match window_status(policy, now, job) {
+        Some(WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, next, .. }) => {
+            Err(Verdict::new(
+                VerdictCode::Spread,
+                format!(
+                    "the window is open, but starts are staggered (schedule.spread): this node may start {}",
+                    describe_start_time(next)
+                ),
+            ))
+        }
         _ => Ok(()),
     }
 }
 
 /// Checks whether `job` may stay in the queue. Unlike [`may_begin`], this ignores the staggered
 /// start time, which the job has already passed.
-pub(crate) fn may_wait(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
-    if !policy.act {
+pub(crate) fn may_stay_queued(
+    state: &State,
+    policy: &Policy,
+    now: Now,
+    job: &Job,
+) -> Result<(), Verdict> {
+    if !policy.may_act {
         return Err(Verdict::new(
-            Word::StrategyOff,
+            VerdictCode::StrategyOff,
             "strategy is \"off\": lockkeeper only checks for updates and stages them, and never installs or reboots",
         ));
     }
@@ -135,24 +149,37 @@ pub(crate) fn may_wait(state: &State, policy: &Policy, now: Now, job: &Job) -> R
         return Err(hold_off.why.clone());
     }
     // A package repair may not need a reboot, so the reboot rate limit does not block it.
-    if !repairs(state, job) {
-        not_too_often(state, now, job)?;
+    if !needs_repair_step(state, job) {
+        check_reboot_rate_limit(state, now, job)?;
     }
-    match opening(policy, now, job) {
-        None | Some(Opening::Open { .. } | Opening::OpenButWaiting { why: NotYet::Spread, .. }) => {
-            Ok(())
+    match window_status(policy, now, job) {
+        None
+        | Some(
+            WindowStatus::Open { .. }
+            | WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. },
+        ) => Ok(()),
+        Some(WindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, next, .. }) => {
+            Err(Verdict::new(
+                VerdictCode::WindowTooShort,
+                format!(
+                    "too little of the maintenance window is left; the next opens {}",
+                    describe_start_time(next)
+                ),
+            ))
         }
-        Some(Opening::OpenButWaiting { why: NotYet::TooShort, next, .. }) => Err(Verdict::new(
-            Word::WindowTooShort,
-            format!("too little of the maintenance window is left; the next opens {}", when(next)),
+        Some(WindowStatus::Closed { next }) => Err(Verdict::new(
+            VerdictCode::WindowClosed,
+            format!(
+                "outside every maintenance window; the next opens {}",
+                describe_start_time(next)
+            ),
         )),
-        Some(Opening::Closed { next }) => Err(Verdict::new(
-            Word::WindowClosed,
-            format!("outside every maintenance window; the next opens {}", when(next)),
-        )),
-        Some(Opening::Frozen { reason, next }) => Err(Verdict::new(
-            Word::Frozen,
-            format!("a freeze is in effect ({reason}); the next cycle may begin {}", when(next)),
+        Some(WindowStatus::Frozen { reason, next }) => Err(Verdict::new(
+            VerdictCode::Frozen,
+            format!(
+                "a freeze is in effect ({reason}); the next cycle may begin {}",
+                describe_start_time(next)
+            ),
         )),
     }
 }
@@ -160,56 +187,61 @@ pub(crate) fn may_wait(state: &State, policy: &Policy, now: Now, job: &Job) -> R
 /// Returns whether `job` has to complete half-installed packages as a separate step. A job with a
 /// plan does that during its installation.
 #[must_use]
-pub fn repairs(state: &State, job: &Job) -> bool {
-    job.plan.is_none() && state.repairs.are_due()
+pub fn needs_repair_step(state: &State, job: &Job) -> bool {
+    job.plan.is_none() && state.repairs.is_repair_due()
 }
 
 /// Applies the reboot rate limit to `job`. An administrator's requests are exempt. So are updates,
 /// unless an installation during boot is being retried after an aborted cycle.
-pub(crate) fn not_too_often(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
-    let again = job.at_boot && state.in_vain > 0;
-    if job.always_reboot || job.caller().is_some() || (job.plan.is_some() && !again) {
+pub(crate) fn check_reboot_rate_limit(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
+    let retries_boot_install = job.at_boot && state.aborted_cycles > 0;
+    if job.always_reboot || job.caller().is_some() || (job.plan.is_some() && !retries_boot_install)
+    {
         return Ok(());
     }
-    state.reboots.may_another(&state.boot_id, now, &job.reason)
+    state.reboots.check_rate_limit(&state.boot_id, now, &job.reason)
 }
 
 /// Checks whether a running cycle may reboot now: the maintenance window must still be open, unless
 /// the job ignores windows.
 pub(crate) fn may_reboot(policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
-    if job.now || policy.schedule.contains(now.wall) {
+    if job.immediate || policy.schedule.contains(now.wall) {
         return Ok(());
     }
     Err(Verdict::new(
-        Word::WindowClosed,
+        VerdictCode::WindowClosed,
         "the maintenance window closed before the reboot; the reboot is postponed to the next window",
     ))
 }
 
 /// Checks that neither a shutdown inhibitor nor etcd's quorum forbids taking the machine down. An
 /// unknown result forbids it too.
-pub fn clear(inhibitors: &Evidence, quorum: &Evidence) -> Result<(), Verdict> {
-    let no = |word: Word, what: &str, evidence: &Evidence| match evidence {
+pub fn check_inhibitors_and_quorum(
+    inhibitors: &Evidence,
+    quorum: &Evidence,
+) -> Result<(), Verdict> {
+    let require_absent = |code: VerdictCode, condition: &str, evidence: &Evidence| match evidence {
         Evidence::No => Ok(()),
         Evidence::Yes { reasons } => {
-            Err(Verdict::new(word, format!("{what}: {}", reasons.join("; "))))
+            Err(Verdict::new(code, format!("{condition}: {}", reasons.join("; "))))
         }
-        Evidence::Unknown { why } => {
-            Err(Verdict::new(Word::ProbeUnknown, format!("cannot determine whether {what}: {why}")))
-        }
+        Evidence::Unknown { why } => Err(Verdict::new(
+            VerdictCode::ProbeUnknown,
+            format!("cannot determine whether {condition}: {why}"),
+        )),
     };
-    no(Word::Inhibited, "shutdown is inhibited", inhibitors)?;
-    no(Word::QuorumAtRisk, "etcd's quorum is at risk", quorum)
+    require_absent(VerdictCode::Inhibited, "shutdown is inhibited", inhibitors)?;
+    require_absent(VerdictCode::QuorumAtRisk, "etcd's quorum is at risk", quorum)
 }
 
-fn opening(policy: &Policy, now: Now, job: &Job) -> Option<Opening> {
-    if job.now {
+fn window_status(policy: &Policy, now: Now, job: &Job) -> Option<WindowStatus> {
+    if job.immediate {
         return None;
     }
     let release = job.plan.as_ref().map_or("", |plan| plan.as_str());
-    Some(policy.schedule.at(now.wall, policy.place(release)))
+    Some(policy.schedule.status_at(now.wall, policy.spread_position(release)))
 }
 
-fn when(next: Option<jiff::Timestamp>) -> String {
+fn describe_start_time(next: Option<jiff::Timestamp>) -> String {
     next.map_or_else(|| "never".to_owned(), |at| format!("at {at}"))
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// A point in the update cycle at which hooks run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Point {
+pub enum HookPoint {
     /// Hooks here can veto the cycle. They run before the node queues, and again when it has the
     /// lock slot.
     PreLock,
@@ -22,7 +22,7 @@ pub enum Point {
     OnFailure,
 }
 
-impl Point {
+impl HookPoint {
     /// All hook points, in the order in which a cycle reaches them.
     pub const ALL: [Self; 6] = [
         Self::PreLock,
@@ -35,7 +35,7 @@ impl Point {
 
     /// Returns the hook point's name, which is also the name of its hook directory.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::PreLock => "pre-lock",
             Self::PreApply => "pre-apply",
@@ -47,21 +47,21 @@ impl Point {
     }
 
     #[must_use]
-    pub fn named(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|point| point.word() == word)
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|point| point.name() == name)
     }
 
     /// Returns whether a failing hook at this point affects the cycle. `on-failure` hooks are only
     /// advisory.
     #[must_use]
-    pub const fn is_asked(self) -> bool {
+    pub const fn is_enforced(self) -> bool {
         !matches!(self, Self::OnFailure)
     }
 
     /// Returns whether the remaining hooks are skipped after one fails. Once the machine has been
     /// disrupted, every hook must run regardless of the others.
     #[must_use]
-    pub const fn stops_at_a_no(self) -> bool {
+    pub const fn stops_at_first_failure(self) -> bool {
         matches!(self, Self::PreLock | Self::PreApply | Self::PreReboot)
     }
 }
@@ -71,11 +71,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_point_is_known_by_its_word_alone() {
-        for point in Point::ALL {
-            assert_eq!(Point::named(point.word()), Some(point));
-            assert_eq!(serde_json::to_value(point).unwrap(), point.word());
+    fn hook_point_names_round_trip_and_match_json() {
+        for point in HookPoint::ALL {
+            assert_eq!(HookPoint::from_name(point.name()), Some(point));
+            assert_eq!(serde_json::to_value(point).unwrap(), point.name());
         }
-        assert_eq!(Point::named("pre-boot"), None);
+        assert_eq!(HookPoint::from_name("pre-boot"), None);
     }
 }

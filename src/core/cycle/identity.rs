@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::verdict::{Verdict, Word};
+use super::verdict::{Verdict, VerdictCode};
 use crate::lock::semaphore::Holder;
 
 /// A reboot within this time of a machine's first start is attributed to provisioning, and not
 /// reported as an outage.
-const PROVISIONING: SignedDuration = SignedDuration::from_hours(1);
+const PROVISIONING_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 /// How many nonces of past slot requests a machine remembers.
-const NONCES: usize = 32;
+const MAX_REMEMBERED_NONCES: usize = 32;
 
 /// The properties by which a machine is recognised after a boot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub struct Fingerprint {
 
 /// Whether a state file was written by this machine or by the machine that it was cloned from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum StateOrigin {
     ThisMachine,
     /// Another machine wrote the state: this disk is a clone.
     AnotherMachine,
@@ -42,23 +42,23 @@ pub enum Origin {
 impl Fingerprint {
     /// Determines whether `current` is the fingerprint of the same machine that recorded `self`.
     #[must_use]
-    pub fn origin(&self, current: &Self) -> Origin {
+    pub fn origin(&self, current: &Self) -> StateOrigin {
         if self.node != current.node {
-            return Origin::AnotherMachine;
+            return StateOrigin::AnotherMachine;
         }
         let (before, now) = (&self.hardware, &current.hardware);
         if !before.is_empty() && !now.is_empty() {
             if before.is_disjoint(now) {
-                return Origin::AnotherMachine;
+                return StateOrigin::AnotherMachine;
             }
             if !has_replacement(before, now) {
-                return Origin::ThisMachine;
+                return StateOrigin::ThisMachine;
             }
         }
         if self.name != current.name && has_replacement(&self.addresses, &current.addresses) {
-            Origin::AnotherMachine
+            StateOrigin::AnotherMachine
         } else {
-            Origin::Unproven
+            StateOrigin::Unproven
         }
     }
 }
@@ -88,9 +88,9 @@ pub struct Identity {
 
 impl Identity {
     /// Records a slot request made with `nonce`, and updates the stored fingerprint.
-    pub(crate) fn note_request(&mut self, nonce: String, fingerprint: Fingerprint) {
+    pub(crate) fn record_slot_request(&mut self, nonce: String, fingerprint: Fingerprint) {
         self.nonces.push(nonce);
-        self.nonces.drain(..self.nonces.len().saturating_sub(NONCES));
+        self.nonces.drain(..self.nonces.len().saturating_sub(MAX_REMEMBERED_NONCES));
         self.fingerprint = fingerprint;
         self.provisioned = None;
         self.abandoned = None;
@@ -107,19 +107,19 @@ impl Identity {
     /// Returns whether a boot at `now` counts as the reboot that ends this machine's provisioning.
     #[must_use]
     pub(crate) fn is_provisioning(&self, now: Timestamp) -> bool {
-        self.provisioned.is_some_and(|since| now.duration_since(since) < PROVISIONING)
+        self.provisioned.is_some_and(|since| now.duration_since(since) < PROVISIONING_PERIOD)
     }
 }
 
 /// Builds the verdict that this clone does not continue the cycle of `template`, the original
 /// machine, whose disk was copied in `phase`.
 #[must_use]
-pub(crate) fn abandoned_cycle(template: &Fingerprint, phase: &str) -> Verdict {
+pub(crate) fn abandoned_cycle_verdict(template: &Fingerprint, phase: &str) -> Verdict {
     let Fingerprint { name, node, .. } = template;
     let text = format!(
         "this disk was copied from {name} during a cycle ({phase}); this machine neither continues that cycle nor \
          releases its slot. If {name} is gone, or is this machine with new hardware or a new machine id, put it \
          back into service and run `rebootctl unlock {node}`"
     );
-    Verdict::new(Word::CycleAbandoned, text)
+    Verdict::new(VerdictCode::CycleAbandoned, text)
 }

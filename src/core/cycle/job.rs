@@ -3,14 +3,14 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::command::Caller;
+use super::command::CommandCaller;
 use crate::packages::plan::PlanId;
 
 /// The work of one cycle: an update, a reboot, a rollback or an administrator's command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "StoredJob", into = "StoredJob")]
 pub struct Job {
-    pub purpose: Purpose,
+    pub purpose: JobPurpose,
     /// The plan to apply or to roll back, if any.
     pub plan: Option<PlanId>,
     /// A human-readable reason for the cycle.
@@ -18,25 +18,25 @@ pub struct Job {
     /// Reboot even if nothing requires it, because an administrator requested a reboot.
     pub always_reboot: bool,
     /// Do not wait for a maintenance window, because an administrator asked for immediate action.
-    #[serde(rename = "now")] pub now: bool,
+    pub immediate: bool,
     /// The plan is installed offline during a dedicated boot, whose result is not known yet.
     pub at_boot: bool,
     /// The result of rolling back the plan, once a rollback has been attempted.
-    #[serde(rename = "undone")] pub undone: Option<Undone>,
+    pub rollback_result: Option<RollbackResult>,
     /// The workloads and checks that were down when the plan failed, for comparison after the
     /// rollback. Empty if the failure could be linked to the plan.
     pub missing: Vec<String>,
-    pub halting: Halting,
+    pub halting: HaltPolicy,
     /// Set when an administrator has accepted the machine despite failures.
-    pub accepted: Option<Accepted>,
+    pub accepted: Option<Acceptance>,
     /// The failed cycle that this job tries to recover from. The machine has been out of service
     /// since that failure.
-    #[serde(rename = "cures")] pub cures: Option<Box<Failure>>,
+    pub recovers_from: Option<Box<FailedCycle>>,
 }
 
 /// The kind of work that a cycle does while the machine is out of service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Purpose {
+pub enum JobPurpose {
     /// Installs the plan's packages if there is a plan, and reboots if that is needed or requested.
     #[default]
     Update,
@@ -48,12 +48,12 @@ pub enum Purpose {
     /// Reboots without installing anything, to test whether all workloads come back.
     Rehearsal,
     /// Waits while this `rebootctl run` caller runs its command, and installs nothing.
-    Command(Caller),
+    Command(CommandCaller),
 }
 
 /// Whether a failure of the job halts the lock group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Halting {
+pub enum HaltPolicy {
     /// Any failure halts the group immediately.
     #[default]
     Always,
@@ -76,44 +76,44 @@ struct StoredJob {
     #[serde(default)]
     image: bool,
     #[serde(default)]
-    undone: Option<Undone>,
+    undone: Option<RollbackResult>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     missing: Vec<String>,
     #[serde(default, skip_serializing_if = "is_false")]
     alone: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    accepted: Option<Accepted>,
+    accepted: Option<Acceptance>,
     #[serde(default, skip_serializing_if = "is_false")]
     rehearsal: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    command: Option<Caller>,
+    command: Option<CommandCaller>,
     #[serde(default, skip_serializing_if = "is_false")]
     rollback: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    cures: Option<Box<Failure>>,
+    cures: Option<Box<FailedCycle>>,
 }
 
 impl From<StoredJob> for Job {
     fn from(stored: StoredJob) -> Self {
         let purpose = match stored.command {
-            Some(caller) => Purpose::Command(caller),
-            None if stored.rollback => Purpose::Rollback,
-            None if stored.image => Purpose::Image,
-            None if stored.rehearsal => Purpose::Rehearsal,
-            None => Purpose::Update,
+            Some(caller) => JobPurpose::Command(caller),
+            None if stored.rollback => JobPurpose::Rollback,
+            None if stored.image => JobPurpose::Image,
+            None if stored.rehearsal => JobPurpose::Rehearsal,
+            None => JobPurpose::Update,
         };
         Self {
             purpose,
             plan: stored.plan,
             reason: stored.reason,
             always_reboot: stored.always_reboot,
-            now: stored.now,
+            immediate: stored.now,
             at_boot: stored.at_boot,
-            undone: stored.undone,
+            rollback_result: stored.undone,
             missing: stored.missing,
-            halting: if stored.alone { Halting::IfRollbackFails } else { Halting::Always },
+            halting: if stored.alone { HaltPolicy::IfRollbackFails } else { HaltPolicy::Always },
             accepted: stored.accepted,
-            cures: stored.cures,
+            recovers_from: stored.cures,
         }
     }
 }
@@ -122,19 +122,19 @@ impl From<Job> for StoredJob {
     fn from(job: Job) -> Self {
         Self {
             image: job.is_image(),
-            rehearsal: job.purpose == Purpose::Rehearsal,
+            rehearsal: job.purpose == JobPurpose::Rehearsal,
             command: job.caller().cloned(),
             rollback: job.is_rollback(),
-            alone: job.halting == Halting::IfRollbackFails,
+            alone: job.halting == HaltPolicy::IfRollbackFails,
             plan: job.plan,
             reason: job.reason,
             always_reboot: job.always_reboot,
-            now: job.now,
+            now: job.immediate,
             at_boot: job.at_boot,
-            undone: job.undone,
+            undone: job.rollback_result,
             missing: job.missing,
             accepted: job.accepted,
-            cures: job.cures,
+            cures: job.recovers_from,
         }
     }
 }
@@ -147,9 +147,9 @@ pub(crate) fn is_false(value: &bool) -> bool {
 /// A failed cycle, kept so that the node can return to the `Failed` phase if a recovery attempt is
 /// aborted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Failure {
+pub struct FailedCycle {
     pub job: Job,
-    pub cause: Cause,
+    pub cause: FailureCause,
     /// A human-readable description of the failure.
     pub reason: String,
 }
@@ -157,23 +157,24 @@ pub struct Failure {
 /// An administrator's decision to accept a machine although workloads or health checks are failing
 /// (`rebootctl accept`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Accepted {
+pub struct Acceptance {
     /// The administrator who accepted the machine.
     pub by: String,
     /// The administrator's explanation. May be empty.
     pub why: String,
     pub at: Timestamp,
     /// The failures that were accepted, one sentence each.
-    #[serde(rename = "what")] pub what: Vec<String>,
+    #[serde(rename = "what")]
+    pub failures: Vec<String>,
     /// Whether the failed update may be tried again on this machine.
     pub allow: bool,
 }
 
 /// The result of an attempt to roll back a plan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Undone {
+pub struct RollbackResult {
     /// The failure that led to the rollback.
-    pub cause: Cause,
+    pub cause: FailureCause,
     /// A human-readable reason for the rollback.
     pub reason: String,
     /// Whether the node has exactly its previous packages again. False if the rollback was
@@ -185,19 +186,20 @@ pub struct Undone {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Ended {
+pub enum CycleOutcome {
     /// The job was carried out, including any reboot, and the node is healthy.
     Done,
     /// The plan was rolled back, and the node is healthy on its previous packages.
     RolledBack,
     /// The lock slot was released before anything was changed.
-    #[serde(rename = "gave-back")] GaveBack,
+    #[serde(rename = "gave-back")]
+    Aborted,
 }
 
 /// The step at which a cycle failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Cause {
+pub enum FailureCause {
     /// The packages could not be installed.
     Apply,
     /// The requested reboot did not happen. It still might, so the node keeps its lock slot until
@@ -210,23 +212,23 @@ pub enum Cause {
 impl Job {
     #[must_use]
     pub fn is_rollback(&self) -> bool {
-        self.purpose == Purpose::Rollback
+        self.purpose == JobPurpose::Rollback
     }
 
     pub(crate) fn is_image(&self) -> bool {
-        self.purpose == Purpose::Image
+        self.purpose == JobPurpose::Image
     }
 
     /// Returns the `rebootctl run` caller, if this job runs a command.
-    pub(crate) fn caller(&self) -> Option<&Caller> {
-        if let Purpose::Command(caller) = &self.purpose { Some(caller) } else { None }
+    pub(crate) fn caller(&self) -> Option<&CommandCaller> {
+        if let JobPurpose::Command(caller) = &self.purpose { Some(caller) } else { None }
     }
 
     /// Returns whether this job has a system image that is, or will be, on trial and has not been
     /// rolled back. A reboot abandons such an image unless it was confirmed.
     #[must_use]
-    pub(crate) fn is_trial(&self) -> bool {
-        self.is_image() && self.plan.is_some() && self.undone.is_none()
+    pub(crate) fn is_image_trial(&self) -> bool {
+        self.is_image() && self.plan.is_some() && self.rollback_result.is_none()
     }
 }
 
@@ -235,15 +237,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_stored_job_is_read_and_written_back_unchanged() {
-        let command = Purpose::Command(Caller("admin".to_owned()));
+    fn stored_jobs_round_trip_unchanged() {
+        let command = JobPurpose::Command(CommandCaller("admin".to_owned()));
         for (purpose, flags) in [
-            (Purpose::Update, r#""image":false,"undone":null"#),
-            (Purpose::Update, r#""image":false,"undone":null,"missing":["web"],"alone":true"#),
-            (Purpose::Image, r#""image":true,"undone":null"#),
-            (Purpose::Rehearsal, r#""image":false,"undone":null,"rehearsal":true"#),
+            (JobPurpose::Update, r#""image":false,"undone":null"#),
+            (JobPurpose::Update, r#""image":false,"undone":null,"missing":["web"],"alone":true"#),
+            (JobPurpose::Image, r#""image":true,"undone":null"#),
+            (JobPurpose::Rehearsal, r#""image":false,"undone":null,"rehearsal":true"#),
             (command, r#""image":false,"undone":null,"command":"admin""#),
-            (Purpose::Rollback, r#""image":false,"undone":null,"alone":true,"rollback":true"#),
+            (JobPurpose::Rollback, r#""image":false,"undone":null,"alone":true,"rollback":true"#),
         ] {
             for bits in 0..8 {
                 let [reboot, now, boot] = [1, 2, 4].map(|bit| bits & bit != 0);
@@ -252,8 +254,8 @@ mod tests {
                 );
                 let job: Job = serde_json::from_str(&stored).unwrap();
                 assert_eq!(job.purpose, purpose);
-                assert_eq!([job.always_reboot, job.now, job.at_boot], [reboot, now, boot]);
-                assert_eq!(job.halting == Halting::IfRollbackFails, flags.contains("alone"));
+                assert_eq!([job.always_reboot, job.immediate, job.at_boot], [reboot, now, boot]);
+                assert_eq!(job.halting == HaltPolicy::IfRollbackFails, flags.contains("alone"));
                 assert_eq!(serde_json::to_string(&job).unwrap(), stored);
             }
         }

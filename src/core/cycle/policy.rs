@@ -11,11 +11,11 @@ use crate::window::Schedule;
 pub struct Policy {
     /// False with `strategy = "off"`: the agent then only checks and stages, and never installs or
     /// reboots.
-    pub act: bool,
+    pub may_act: bool,
     /// The maintenance windows and freezes.
     pub schedule: Schedule,
     /// The delay between the agent's start and its first update check.
-    pub check_first: Duration,
+    pub first_check_delay: Duration,
     /// The time between update checks.
     pub check_interval: Duration,
     /// The maximum jitter that is added to or subtracted from the delay before an update check.
@@ -28,7 +28,7 @@ pub struct Policy {
     pub verify_timeout: Duration,
     /// Identifies the package selection rules in force. A plan that was selected under different
     /// rules is not installed.
-    pub choice: String,
+    pub selection_rules_id: String,
     /// Whether a failed update is rolled back automatically.
     pub roll_back: bool,
     /// Whether updates are installed offline during a dedicated boot, instead of while services are
@@ -44,21 +44,26 @@ impl Policy {
     /// Returns this node's position (0.0 to 1.0) in the staggered start order for `release`. It
     /// hashes the node id with the release, so that different nodes go first each time.
     #[must_use]
-    pub fn place(&self, release: &str) -> f64 {
-        fraction(&[self.node.as_bytes(), release.as_bytes()])
+    pub fn spread_position(&self, release: &str) -> f64 {
+        hash_to_fraction(&[self.node.as_bytes(), release.as_bytes()])
     }
 
     /// Returns `base` plus or minus up to `spread`. The jitter is derived deterministically from
     /// `seed` and `round`.
     #[must_use]
-    pub(crate) fn varied(base: Duration, spread: Duration, seed: &str, round: u64) -> Duration {
-        let place = fraction(&[seed.as_bytes(), &round.to_le_bytes()]);
+    pub(crate) fn with_jitter(
+        base: Duration,
+        spread: Duration,
+        seed: &str,
+        round: u64,
+    ) -> Duration {
+        let place = hash_to_fraction(&[seed.as_bytes(), &round.to_le_bytes()]);
         (base + spread.mul_f64(2.0 * place)).saturating_sub(spread)
     }
 }
 
 /// Hashes `parts` to a number from 0.0 to 1.0.
-fn fraction(parts: &[&[u8]]) -> f64 {
+fn hash_to_fraction(parts: &[&[u8]]) -> f64 {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update(part);

@@ -2,13 +2,13 @@
 //! determine the phase to continue in, and its effect.
 
 use super::{
-    patience::Patience,
     policy::Policy,
-    state::{Cause, Ended, Job, Phase, State, SupplyTask, Task},
-    step::{Machine, Step, failure::interrupted},
+    startup_wait::StartupWait,
+    state::{CycleOutcome, FailureCause, Job, Phase, PhaseTask, PreparationTask, State},
+    step::{StateMachine, Step, failure::restore_failure_if_recovery_interrupted},
 };
 use crate::{
-    reboot::reboots::RequestedBy,
+    reboot::rate_limit::RebootInitiator,
     time::{BootId, Now},
 };
 
@@ -17,7 +17,7 @@ use crate::{
 #[must_use]
 pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Step {
     let rebooted = state.boot_id != *boot;
-    let soft = rebooted && state.boot_id.same_kernel(boot);
+    let soft = rebooted && state.boot_id.is_same_kernel_boot(boot);
     if rebooted {
         // The monotonic clock restarts at boot, so the old deadlines are meaningless.
         state.hold_off = None;
@@ -25,53 +25,59 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         // Keep the back-off count across a boot that was to install the plan: its result is not
         // known yet.
         if !state.phase.job().is_some_and(|job| job.at_boot) {
-            state.in_vain = 0;
+            state.aborted_cycles = 0;
         }
         state.reboot_needed = crate::workloads::health::Evidence::No;
     }
-    if let Phase::Rebooting { job, .. } | Phase::Failed { job, cause: Cause::Reboot, .. } =
+    if let Phase::Rebooting { job, .. } | Phase::Failed { job, cause: FailureCause::Reboot, .. } =
         &state.phase
         && rebooted
     {
-        let by = if job.always_reboot { RequestedBy::Person } else { RequestedBy::Agent };
-        state.reboots.made(boot, now, by);
+        let by = if job.always_reboot { RebootInitiator::Admin } else { RebootInitiator::Agent };
+        state.reboots.record_reboot(boot, now, by);
     }
     state.boot_id = boot.clone();
-    state.task = Task::Due;
-    state.supply.task = SupplyTask::Idle;
-    let first =
-        Policy::varied(policy.check_first, policy.check_spread, &policy.node, state.supply.checks);
-    state.supply.next_check = now.mono.plus(first);
+    state.task = PhaseTask::Due;
+    state.preparation.task = PreparationTask::Idle;
+    let first = Policy::with_jitter(
+        policy.first_check_delay,
+        policy.check_spread,
+        &policy.node,
+        state.preparation.checks,
+    );
+    state.preparation.next_check = now.mono.plus(first);
     let before = state.phase.clone();
     if rebooted {
-        state.phase = interrupted(state.phase);
+        state.phase = restore_failure_if_recovery_interrupted(state.phase);
     }
     state.phase = match state.phase {
         Phase::Steady | Phase::Probing { .. } => Phase::Steady,
         same @ (Phase::Queued { .. } | Phase::Leaving | Phase::Releasing { .. }) => same,
         // A reboot interrupted the cycle before it changed anything: release the slot and start
         // over.
-        Phase::Preflight { job } if rebooted => Phase::Releasing { job, ended: Ended::GaveBack },
+        Phase::Preflight { job } if rebooted => {
+            Phase::Releasing { job, ended: CycleOutcome::Aborted }
+        }
         Phase::Draining { job } | Phase::Recording { job } if rebooted => {
-            Phase::Returning { job, ended: Ended::GaveBack }
+            Phase::Returning { job, ended: CycleOutcome::Aborted }
         }
         same @ (Phase::Preflight { .. } | Phase::Draining { .. } | Phase::Recording { .. }) => same,
         same @ (Phase::Applying { .. } | Phase::Undoing { .. }) => same,
         Phase::Running { job } if rebooted => {
-            state.reboots.made(boot, now, RequestedBy::Person);
+            state.reboots.record_reboot(boot, now, RebootInitiator::Admin);
             Phase::Restoring { job }
         }
         same @ Phase::Running { .. } => same,
         // Fetch the result of the installation during boot, even if the reboot came so late that
         // the cycle had already failed.
-        Phase::Rebooting { job, .. } | Phase::Failed { job, cause: Cause::Reboot, .. }
+        Phase::Rebooting { job, .. } | Phase::Failed { job, cause: FailureCause::Reboot, .. }
             if rebooted && job.at_boot =>
         {
-            Phase::Applying { job, orders: 0 }
+            Phase::Applying { job, attempts: 0 }
         }
         Phase::Rebooting { job, boot: old, reasons, .. } if old != *boot => {
             // Reasons that survive a soft-reboot must count again, so that they get a full reboot.
-            state.rebooted_for = if old.same_kernel(boot) { Vec::new() } else { reasons };
+            state.rebooted_for = if old.is_same_kernel_boot(boot) { Vec::new() } else { reasons };
             Phase::Restoring { job }
         }
         same @ Phase::Rebooting { .. } => same,
@@ -81,15 +87,17 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         | Phase::Restoring { job }
         | Phase::Verifying { job, .. }
         | Phase::Confirming { job }
-            if rebooted && job.is_trial() =>
+            if rebooted && job.is_image_trial() =>
         {
-            Phase::Applying { job: Job { at_boot: true, ..job }, orders: 0 }
+            Phase::Applying { job: Job { at_boot: true, ..job }, attempts: 0 }
         }
         Phase::Deciding { job } | Phase::Confirming { job } if rebooted => Phase::Restoring { job },
-        Phase::Failed { job, halted, .. } if rebooted && (halted || !job.is_trial()) => {
+        Phase::Failed { job, halted, .. } if rebooted && (halted || !job.is_image_trial()) => {
             Phase::Restoring { job }
         }
-        Phase::Returning { job, ended: Ended::Done | Ended::RolledBack } if rebooted => {
+        Phase::Returning { job, ended: CycleOutcome::Done | CycleOutcome::RolledBack }
+            if rebooted =>
+        {
             Phase::Restoring { job }
         }
         same @ (Phase::Deciding { .. } | Phase::Confirming { .. } | Phase::Returning { .. }) => {
@@ -106,15 +114,15 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         same @ Phase::Restoring { .. } => same,
     };
     if rebooted && !soft {
-        fulfil(&mut state);
+        clear_fulfilled_reboot_request(&mut state);
     }
     if rebooted || state.phase != before {
         state.entered = now;
-        state.patience = Patience::default();
+        state.startup_wait = StartupWait::default();
     }
-    let mut machine = Machine::new(state, policy, now);
+    let mut machine = StateMachine::new(state, policy, now);
     if rebooted {
-        machine.give_up();
+        machine.fail_if_attempts_exhausted();
     }
     machine.advance();
     machine.into_step()
@@ -122,7 +130,7 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
 
 /// Clears an administrator's reboot request after the reboot has happened. Not called after a
 /// soft-reboot, which does not satisfy the request.
-fn fulfil(state: &mut State) {
+fn clear_fulfilled_reboot_request(state: &mut State) {
     match &mut state.phase {
         Phase::Restoring { job } if job.always_reboot => state.request = None,
         Phase::Applying { job, .. } if job.at_boot && job.always_reboot => {

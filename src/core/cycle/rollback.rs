@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::verdict::{Verdict, Word};
+use super::verdict::{Verdict, VerdictCode};
 use crate::packages::plan::PlanId;
 
 /// A request to roll back the last confirmed update. It is kept until the rollback has run or is
@@ -35,12 +35,12 @@ impl RollbackRequest {
 
     /// Returns the verdict that reports the executor's refusal, if the request was refused.
     #[must_use]
-    pub fn refusal(&self) -> Option<Verdict> {
+    pub fn refusal_verdict(&self) -> Option<Verdict> {
         let text = format!(
             "the {}, was refused, and nothing was changed: {} (`rebootctl cancel` dismisses this)",
             self.reason,
             self.refused.as_ref()?
         );
-        Some(Verdict::new(Word::RollbackRefused, text).since(self.at))
+        Some(Verdict::new(VerdictCode::RollbackRefused, text).since(self.at))
     }
 }

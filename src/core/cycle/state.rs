@@ -6,34 +6,37 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use super::job::{Accepted, Cause, Ended, Failure, Halting, Job, Purpose, Undone};
+pub use super::job::{
+    Acceptance, CycleOutcome, FailedCycle, FailureCause, HaltPolicy, Job, JobPurpose,
+    RollbackResult,
+};
 use super::{
-    command::{Caller, Command, Turn},
+    command::{Command, CommandCaller, CommandTurn},
     effect::EffectId,
-    event::Again,
+    event::RecheckHint,
     identity::Identity,
     job::is_false,
-    patience::Patience,
     rollback::RollbackRequest,
+    startup_wait::StartupWait,
     verdict::Verdict,
 };
 use crate::{
-    fleet::outage::Outage,
-    lock::semaphore::Views,
+    fleet::outage::UnplannedOutage,
+    lock::semaphore::GroupViews,
     packages::{
         choice::KeptBack,
         plan::{Plan, PlanId},
-        unfinished::Repairs,
+        unfinished::RepairTracker,
     },
-    reboot::reboots::Reboots,
-    time::{BootId, Mono, Now},
+    reboot::rate_limit::RebootHistory,
+    time::{BootId, MonotonicTime, Now},
     workloads::health::Evidence,
 };
 
 /// The format version of the state file. The agent refuses to read a newer version.
 pub const SCHEMA: u32 = 1;
 /// The name of the state file in the agent's state directory.
-pub const FILE: &str = "state.json";
+pub const STATE_FILE_NAME: &str = "state.json";
 
 /// The status published to load balancers while the machine can serve traffic.
 pub const IN_SERVICE: &str = "in-service";
@@ -59,30 +62,32 @@ pub struct State {
     /// When the node entered the current phase.
     pub entered: Now,
     /// The status of the current phase's effect.
-    pub task: Task,
+    pub task: PhaseTask,
     /// The state of update checks and staging, which run independently of the cycle.
-    #[serde(rename = "supply")] pub supply: Supply,
+    #[serde(rename = "supply")]
+    pub preparation: Preparation,
     /// The plan that is downloaded, verified and ready to install.
-    pub staged: Option<Staged>,
+    pub staged: Option<StagedPlan>,
     /// Whether a reboot is pending, according to the last check.
     pub reboot_needed: Evidence,
     /// The reasons for the last reboot. The same reasons do not trigger a second reboot.
     pub rebooted_for: Vec<String>,
     /// The count and time of recent reboots, for the reboot rate limit.
     #[serde(default)]
-    pub reboots: Reboots,
+    pub reboots: RebootHistory,
     /// The verdict about half-installed packages or a running package manager, from the last scan.
     #[serde(default)]
     pub unfinished: Option<Verdict>,
     /// Tracks which half-installed packages lockkeeper still has to try to repair.
     #[serde(default)]
-    pub repairs: Repairs,
+    pub repairs: RepairTracker,
     /// An administrator's pending reboot request. Only an actual reboot fulfils it.
-    pub request: Option<Request>,
+    pub request: Option<RebootRequest>,
     /// When an administrator asked for pending work to be done without waiting for a maintenance
     /// window. Cleared when no work is left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "at_once")] pub at_once: Option<Timestamp>,
+    #[serde(rename = "at_once")]
+    pub immediate_apply_since: Option<Timestamp>,
     /// The `rebootctl run` command that is waiting for a lock slot or running. Cleared when its
     /// caller disconnects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,21 +97,23 @@ pub struct State {
     pub rollback: Option<RollbackRequest>,
     /// Set if the machine held no lock slot when it last went down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outage: Option<Outage>,
+    pub outage: Option<UnplannedOutage>,
     /// Plans that failed on this node. They are never retried automatically.
-    pub denied: BTreeMap<PlanId, Denied>,
+    pub denied: BTreeMap<PlanId, DeniedPlan>,
     /// The pause before the next attempt to start a cycle, and its reason.
     pub hold_off: Option<HoldOff>,
     /// How many consecutive cycles drained the node and were then aborted. Drives the exponential
     /// back-off.
     #[serde(default)]
-    #[serde(rename = "in_vain")] pub in_vain: u32,
+    #[serde(rename = "in_vain")]
+    pub aborted_cycles: u32,
     /// The workloads that are still starting, as observed in the current phase.
     #[serde(default)]
-    #[serde(rename = "patience")] pub patience: Patience,
+    #[serde(rename = "patience")]
+    pub startup_wait: StartupWait,
     /// An update that is still pending because its installation was refused.
     #[serde(default)]
-    pub refused: Option<Refused>,
+    pub refused: Option<RefusedUpdate>,
     /// The result of the most recently finished cycle.
     pub last: Option<LastCycle>,
     /// The last rollback's notes. Kept apart from `last`, because the next cycle may overwrite that
@@ -115,7 +122,7 @@ pub struct State {
     pub rollback_notes: Option<Verdict>,
     /// The last snapshot of the lock store. Not persisted.
     #[serde(skip)]
-    pub store: StoreSeen,
+    pub store: LockStoreSnapshot,
 }
 
 /// The node's position in the update cycle. From `Preflight` to `Failed`, the node holds a lock
@@ -126,41 +133,28 @@ pub enum Phase {
     /// The node is in service, and is not queued for a lock slot.
     Steady,
     /// Checking for blockers before joining the queue.
-    Probing {
-        job: Job,
-    },
+    Probing { job: Job },
     /// Waiting in the queue for a lock slot.
-    Queued {
-        job: Job,
-    },
+    Queued { job: Job },
     /// Removing this node's ticket from the queue.
     Leaving,
     /// Checking for blockers again, now with the lock slot held.
-    Preflight {
-        job: Job,
-    },
+    Preflight { job: Job },
     /// Taking the node out of service, and waiting for load balancers and drain hooks.
-    Draining {
-        job: Job,
-    },
+    Draining { job: Job },
     /// Recording which workloads are running.
-    Recording {
-        job: Job,
-    },
+    Recording { job: Job },
     /// Waiting for a `rebootctl run` command to finish.
-    Running {
-        job: Job,
-    },
+    Running { job: Job },
     /// Installing the plan, or fetching the result of an installation during boot.
     Applying {
         job: Job,
         /// How often the installation effect was issued. Saturates at the attempt limit.
-        #[serde(rename = "orders")] orders: u32,
+        #[serde(rename = "orders")]
+        attempts: u32,
     },
     /// Checking whether a reboot is needed.
-    Deciding {
-        job: Job,
-    },
+    Deciding { job: Job },
     /// A reboot is about to be requested, or has been requested and has not happened yet.
     Rebooting {
         job: Job,
@@ -171,59 +165,50 @@ pub enum Phase {
         requests: u32,
     },
     /// Starting the recorded workloads that are no longer running.
-    Restoring {
-        job: Job,
-    },
+    Restoring { job: Job },
     /// Polling the node's health until it has settled or the timeout expires.
     Verifying {
         job: Job,
         /// Since when the node has been continuously healthy.
-        healthy_since: Option<Mono>,
+        healthy_since: Option<MonotonicTime>,
         /// The failures that the last health poll found.
         failing: Vec<String>,
     },
     /// Making the update permanent, and cleaning up after it.
-    Confirming {
-        job: Job,
-    },
+    Confirming { job: Job },
     /// Putting the drained node back into service, before the lock slot is released.
-    Returning {
-        job: Job,
-        ended: Ended,
-    },
+    Returning { job: Job, ended: CycleOutcome },
     /// Releasing the lock slot.
-    Releasing {
-        job: Job,
-        ended: Ended,
-    },
+    Releasing { job: Job, ended: CycleOutcome },
     /// Rolling back to the previous packages or system image.
     Undoing {
         job: Job,
-        cause: Cause,
+        cause: FailureCause,
         /// A human-readable reason for the rollback.
         reason: String,
         /// Whether the group's halt has been written to the lock store, or is not needed.
         halted: bool,
         /// How often the rollback effect was issued. Saturates at the attempt limit.
-        #[serde(rename = "orders")] orders: u32,
+        #[serde(rename = "orders")]
+        attempts: u32,
     },
     /// The update failed. The node keeps its lock slot and halts the group.
     Failed {
         job: Job,
-        cause: Cause,
+        cause: FailureCause,
         /// A human-readable description of the failure.
         reason: String,
         /// Whether the group's halt has been written to the lock store.
         halted: bool,
         /// Since when the failed node has been continuously healthy again.
-        healthy_since: Option<Mono>,
+        healthy_since: Option<MonotonicTime>,
     },
 }
 
 /// The status of the current phase's effect: due, running, or scheduled for later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
-pub enum Task {
+pub enum PhaseTask {
     /// The effect has not been issued yet.
     #[default]
     Due,
@@ -238,7 +223,7 @@ pub enum Task {
     },
     /// The effect will be issued again later, as a retry or as the next poll.
     Later {
-        at: Mono,
+        at: MonotonicTime,
         /// How many attempts at this effect have failed so far.
         tries: u32,
         /// The error from the last attempt. Empty if the effect is only being polled.
@@ -250,10 +235,10 @@ pub enum Task {
 
 /// The state of update preparation: checking for updates, and staging them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Supply {
-    pub task: SupplyTask,
+pub struct Preparation {
+    pub task: PreparationTask,
     /// When the next update check is due. While a check is running, the time at which it started.
-    pub next_check: Mono,
+    pub next_check: MonotonicTime,
     /// An update check was requested, and none has started since. A check that was already running
     /// does not count: it may have read the archive before the request.
     #[serde(default, skip_serializing_if = "is_false")]
@@ -274,16 +259,18 @@ pub struct Supply {
     /// Since when security updates have been kept back for reasons that need an administrator's
     /// action.
     #[serde(default)]
-    #[serde(rename = "hole_since")] pub hole_since: Option<Timestamp>,
+    #[serde(rename = "hole_since")]
+    pub security_kept_back_since: Option<Timestamp>,
     /// The release channel's hints for scheduling the next check.
     #[serde(default)]
-    #[serde(rename = "again")] pub again: Again,
+    #[serde(rename = "again")]
+    pub recheck_hint: RecheckHint,
 }
 
 /// The update check or staging that is currently running, if any.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
-pub enum SupplyTask {
+pub enum PreparationTask {
     Idle,
     Checking {
         id: EffectId,
@@ -299,7 +286,7 @@ pub enum SupplyTask {
 
 /// A plan that is downloaded, verified and ready to install.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Staged {
+pub struct StagedPlan {
     pub plan: Plan,
     /// When staging finished.
     pub at: Timestamp,
@@ -311,7 +298,7 @@ pub struct Staged {
 
 /// An administrator's request for a reboot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Request {
+pub struct RebootRequest {
     /// When the reboot was requested.
     pub at: Timestamp,
     /// Do not wait for a maintenance window.
@@ -324,14 +311,14 @@ pub struct Request {
 /// Why and when a plan failed on this node. The plan is not retried until an administrator allows
 /// it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Denied {
+pub struct DeniedPlan {
     pub reason: String,
     pub at: Timestamp,
 }
 
 /// An update whose installation was refused before anything was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RefusedUpdate {
     /// The most recent reason for the refusal, as given by the hook or program that refused.
     pub why: String,
     /// When the update was first refused. No update has been installed since.
@@ -343,7 +330,7 @@ pub struct Refused {
 /// A pause before the agent's next attempt to start a cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HoldOff {
-    pub until: Mono,
+    pub until: MonotonicTime,
     /// The verdict that ended the last attempt, and caused the pause.
     pub why: Verdict,
 }
@@ -351,14 +338,14 @@ pub struct HoldOff {
 /// The result of the most recently finished cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LastCycle {
-    pub ended: Ended,
+    pub ended: CycleOutcome,
     /// When the cycle ended.
     pub at: Timestamp,
     /// The plan that the cycle was to install or roll back.
     pub plan: Option<PlanId>,
     /// Set if an administrator accepted the machine despite failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub accepted: Option<Accepted>,
+    pub accepted: Option<Acceptance>,
     /// The cycle was a reboot rehearsal, and all workloads came back.
     #[serde(default, skip_serializing_if = "is_false")]
     pub rehearsal: bool,
@@ -366,9 +353,9 @@ pub struct LastCycle {
 
 /// The agent's latest observation of the lock store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct StoreSeen {
+pub struct LockStoreSnapshot {
     /// The lock groups, as of the last successful read.
-    pub view: Option<Views>,
+    pub view: Option<GroupViews>,
     /// When the lock store was last read successfully.
     pub at: Option<Timestamp>,
     /// The current error from reading the lock store, and when the errors began.
@@ -387,9 +374,9 @@ impl State {
             next_effect: 1,
             phase: Phase::Steady,
             entered: now,
-            task: Task::Due,
-            supply: Supply {
-                task: SupplyTask::Idle,
+            task: PhaseTask::Due,
+            preparation: Preparation {
+                task: PreparationTask::Idle,
                 next_check: now.mono,
                 requested: false,
                 checks: 0,
@@ -398,28 +385,28 @@ impl State {
                 last_ok: None,
                 offered: None,
                 kept_back: Vec::new(),
-                hole_since: None,
-                again: Again::default(),
+                security_kept_back_since: None,
+                recheck_hint: RecheckHint::default(),
             },
             staged: None,
             reboot_needed: Evidence::No,
             rebooted_for: Vec::new(),
-            reboots: Reboots::default(),
+            reboots: RebootHistory::default(),
             unfinished: None,
-            repairs: Repairs::default(),
+            repairs: RepairTracker::default(),
             request: None,
-            at_once: None,
+            immediate_apply_since: None,
             command: None,
             rollback: None,
             outage: None,
             denied: BTreeMap::new(),
             hold_off: None,
-            in_vain: 0,
-            patience: Patience::default(),
+            aborted_cycles: 0,
+            startup_wait: StartupWait::default(),
             refused: None,
             last: None,
             rollback_notes: None,
-            store: StoreSeen::default(),
+            store: LockStoreSnapshot::default(),
         }
     }
 }
@@ -427,26 +414,29 @@ impl State {
 impl State {
     /// Returns the progress of the `rebootctl run` request made by `caller`.
     #[must_use]
-    pub fn turn(&self, caller: &Caller) -> Turn {
+    pub fn command_turn(&self, caller: &CommandCaller) -> CommandTurn {
         let waits = self.command.as_ref().is_some_and(|command| command.caller == *caller);
-        let holds = self.phase.held().is_some_and(|job| job.caller() == Some(caller));
+        let holds = self.phase.job_holding_slot().is_some_and(|job| job.caller() == Some(caller));
         match self.phase {
-            Phase::Running { .. } if waits && holds => Turn::Go,
-            Phase::Failed { .. } if holds => Turn::Failed,
-            _ if waits => Turn::Waiting,
-            _ if holds => Turn::Ending,
-            _ => Turn::Over,
+            Phase::Running { .. } if waits && holds => CommandTurn::Go,
+            Phase::Failed { .. } if holds => CommandTurn::Failed,
+            _ if waits => CommandTurn::Waiting,
+            _ if holds => CommandTurn::Ending,
+            _ => CommandTurn::Over,
         }
     }
 
     /// Returns the outage to record when the agent starts with this state in `boot`. A reboot
     /// without a lock slot counts as an outage.
     #[must_use]
-    pub fn outage_in(&self, boot: &BootId, now: Timestamp) -> Option<Outage> {
+    pub fn outage_at_startup(&self, boot: &BootId, now: Timestamp) -> Option<UnplannedOutage> {
         if self.boot_id == *boot {
             return self.outage;
         }
-        self.phase.held().is_none().then_some(Outage { back: now, confirmed: false })
+        self.phase
+            .job_holding_slot()
+            .is_none()
+            .then_some(UnplannedOutage { back: now, confirmed: false })
     }
 
     /// Returns whether update checks may run, which requires that no cycle is changing the machine.
@@ -454,8 +444,8 @@ impl State {
     #[must_use]
     pub fn may_check(&self) -> bool {
         match &self.phase {
-            Phase::Failed { halted, cause, .. } => *halted && *cause != Cause::Reboot,
-            phase => phase.held().is_none(),
+            Phase::Failed { halted, cause, .. } => *halted && *cause != FailureCause::Reboot,
+            phase => phase.job_holding_slot().is_none(),
         }
     }
 }
@@ -463,7 +453,7 @@ impl State {
 impl Phase {
     /// Returns the phase's stable name, as shown in status output and passed to hooks.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Self::Steady => "steady",
             Self::Probing { .. } => "probing",
@@ -491,13 +481,13 @@ impl Phase {
     pub fn job(&self) -> Option<&Job> {
         match self {
             Self::Probing { job } | Self::Queued { job } => Some(job),
-            phase => phase.held(),
+            phase => phase.job_holding_slot(),
         }
     }
 
     /// Returns the current job if the node holds a lock slot in this phase, and `None` otherwise.
     #[must_use]
-    pub fn held(&self) -> Option<&Job> {
+    pub fn job_holding_slot(&self) -> Option<&Job> {
         match self {
             Self::Steady | Self::Probing { .. } | Self::Queued { .. } | Self::Leaving => None,
             Self::Preflight { job }
@@ -520,8 +510,8 @@ impl Phase {
     /// Returns the phase that cancels this cycle. Returns `None` unless the cycle holds a lock slot
     /// and has not changed anything yet.
     #[must_use]
-    pub fn called_off(self) -> Option<Self> {
-        let ended = Ended::GaveBack;
+    pub fn into_cancelled(self) -> Option<Self> {
+        let ended = CycleOutcome::Aborted;
         match self {
             Self::Preflight { job } => Some(Self::Releasing { job, ended }),
             Self::Draining { job } | Self::Recording { job } => {
@@ -533,7 +523,7 @@ impl Phase {
 
     /// Returns the status to publish to load balancers: `in-service`, `draining` or `down`.
     #[must_use]
-    pub fn service(&self) -> &'static str {
+    pub fn service_status(&self) -> &'static str {
         match self {
             Self::Steady
             | Self::Probing { .. }
@@ -543,7 +533,7 @@ impl Phase {
             | Self::Releasing { .. } => IN_SERVICE,
             Self::Draining { .. }
             | Self::Recording { .. }
-            | Self::Returning { ended: Ended::GaveBack, .. } => "draining",
+            | Self::Returning { ended: CycleOutcome::Aborted, .. } => "draining",
             Self::Applying { .. }
             | Self::Running { .. }
             | Self::Deciding { .. }

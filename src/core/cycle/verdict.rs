@@ -7,29 +7,29 @@ use serde::{Deserialize, Serialize};
 /// How urgently a verdict needs an administrator's attention, judged by whether it keeps updates
 /// from being installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Concern {
+pub enum ConcernLevel {
     /// Normal operation: the machine is idle, is making progress, or is waiting for a window, for a
     /// lock slot or on purpose.
     None,
     /// A temporary blocker or an intermittent failure. It counts as a problem after it has lasted a
     /// day.
-    Later,
+    Transient,
     /// A fault that may clear by itself. It gets a warning immediately, and counts as a problem
     /// after a day.
-    Soon,
+    Warning,
     /// Updates are stuck until an administrator acts.
-    Now,
+    NeedsAction,
 }
 
 macro_rules! verdict_codes {
     ($($word:ident = $code:literal, $concern:ident;)*) => {
         /// The stable code of a verdict. docs/verdicts.md explains each one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum Word {
+        pub enum VerdictCode {
             $(#[doc = concat!("`", $code, "`")] $word,)*
         }
 
-        impl Word {
+        impl VerdictCode {
             /// All verdict codes.
             pub const ALL: &[Self] = &[$(Self::$word),*];
 
@@ -41,8 +41,8 @@ macro_rules! verdict_codes {
 
             /// Returns how urgently a verdict with this code needs an administrator's attention.
             #[must_use]
-            pub const fn concern(self) -> Concern {
-                match self { $(Self::$word => Concern::$concern,)* }
+            pub const fn concern(self) -> ConcernLevel {
+                match self { $(Self::$word => ConcernLevel::$concern,)* }
             }
         }
     };
@@ -55,23 +55,23 @@ verdict_codes! {
     UpToDate = "up-to-date", None;
     RulesChanged = "rules-changed", None;
     Ready = "ready", None;
-    CheckFailed = "check-failed", Later;
-    StageFailed = "stage-failed", Later;
-    Metered = "metered", Later;
-    Denied = "denied", Now;
+    CheckFailed = "check-failed", Transient;
+    StageFailed = "stage-failed", Transient;
+    Metered = "metered", Transient;
+    Denied = "denied", NeedsAction;
     RolledBack = "rolled-back", None;
-    RollbackRefused = "rollback-refused", Soon;
-    UpdateWaits = "update-waits", Soon;
-    SecurityWaits = "security-waits", Soon;
-    CheckSlow = "check-slow", Soon;
+    RollbackRefused = "rollback-refused", Warning;
+    UpdateWaits = "update-waits", Warning;
+    SecurityWaits = "security-waits", Warning;
+    CheckSlow = "check-slow", Warning;
     CanaryWaits = "canary-waits", None;
-    CanarySilent = "canary-silent", Soon;
-    DiskFull = "disk-full", Now;
-    SourceSilent = "source-silent", Later;
-    NoRoom = "no-room", Now;
-    PackagesBroken = "packages-broken", Soon;
-    NewRelease = "new-release", Now;
-    RebootUnknown = "reboot-unknown", Now;
+    CanarySilent = "canary-silent", Warning;
+    DiskFull = "disk-full", NeedsAction;
+    SourceSilent = "source-silent", Transient;
+    NoRoom = "no-room", NeedsAction;
+    PackagesBroken = "packages-broken", Warning;
+    NewRelease = "new-release", NeedsAction;
+    RebootUnknown = "reboot-unknown", NeedsAction;
     RebootDidNotHelp = "reboot-did-not-help", None;
     StaleRestart = "stale-restart", None;
     StaleReboot = "stale-reboot", None;
@@ -90,46 +90,46 @@ verdict_codes! {
     Accepted = "accepted", None;
     DownWithoutSlot = "down-without-slot", None;
     CycleAbandoned = "cycle-abandoned", None;
-    DuplicateMachineId = "duplicate-machine-id", Now;
+    DuplicateMachineId = "duplicate-machine-id", NeedsAction;
     Rehearsed = "rehearsed", None;
     Restarted = "restarted", None;
-    ConfigurationPending = "configuration-pending", Now;
+    ConfigurationPending = "configuration-pending", NeedsAction;
     StrategyOff = "strategy-off", None;
     WindowClosed = "window-closed", None;
     WindowTooShort = "window-too-short", None;
     Spread = "spread", None;
     Frozen = "frozen", None;
     ClockUnset = "clock-unset", None;
-    Inhibited = "inhibited", Later;
-    UsersLoggedIn = "users-logged-in", Later;
-    AtWork = "at-work", Later;
-    UnitRunning = "unit-running", Later;
-    ImageTried = "image-tried", Later;
-    PlanRefused = "plan-refused", Later;
-    OnBattery = "on-battery", Later;
-    AlertsFiring = "alerts-firing", Later;
-    PackagesAtWork = "packages-at-work", Later;
-    PackagesChanged = "packages-changed", Later;
+    Inhibited = "inhibited", Transient;
+    UsersLoggedIn = "users-logged-in", Transient;
+    AtWork = "at-work", Transient;
+    UnitRunning = "unit-running", Transient;
+    ImageTried = "image-tried", Transient;
+    PlanRefused = "plan-refused", Transient;
+    OnBattery = "on-battery", Transient;
+    AlertsFiring = "alerts-firing", Transient;
+    PackagesAtWork = "packages-at-work", Transient;
+    PackagesChanged = "packages-changed", Transient;
     RebootTooSoon = "reboot-too-soon", None;
-    RebootLimit = "reboot-limit", Now;
+    RebootLimit = "reboot-limit", NeedsAction;
     CalledOff = "called-off", None;
-    QuorumAtRisk = "quorum-at-risk", Later;
-    ProbeUnknown = "probe-unknown", Now;
-    LockStoreUnusable = "lock-store-unusable", Now;
-    DrainFailed = "drain-failed", Now;
-    RecordFailed = "record-failed", Now;
-    HookFailed = "hook-failed", Soon;
-    ApplyRefused = "apply-refused", Soon;
+    QuorumAtRisk = "quorum-at-risk", Transient;
+    ProbeUnknown = "probe-unknown", NeedsAction;
+    LockStoreUnusable = "lock-store-unusable", NeedsAction;
+    DrainFailed = "drain-failed", NeedsAction;
+    RecordFailed = "record-failed", NeedsAction;
+    HookFailed = "hook-failed", Warning;
+    ApplyRefused = "apply-refused", Warning;
     Queued = "queued", None;
-    Halted = "halted", Now;
-    LockStoreUnreachable = "lock-store-unreachable", Now;
+    Halted = "halted", NeedsAction;
+    LockStoreUnreachable = "lock-store-unreachable", NeedsAction;
     Probing = "probing", None;
     Leaving = "leaving", None;
     Preflight = "preflight", None;
     Draining = "draining", None;
     Recording = "recording", None;
     Running = "running", None;
-    CommandLost = "command-lost", Now;
+    CommandLost = "command-lost", NeedsAction;
     Applying = "applying", None;
     Deciding = "deciding", None;
     Rebooting = "rebooting", None;
@@ -141,9 +141,9 @@ verdict_codes! {
     Returning = "returning", None;
     Releasing = "releasing", None;
     Undoing = "undoing", None;
-    ScriptStalled = "script-stalled", Now;
+    ScriptStalled = "script-stalled", NeedsAction;
     RollbackNotes = "rollback-notes", None;
-    Failed = "failed", Now;
+    Failed = "failed", NeedsAction;
     Retrying = "retrying", None;
 }
 
@@ -162,20 +162,20 @@ pub struct Verdict {
 impl Verdict {
     /// Creates a verdict without a start time.
     #[must_use]
-    pub fn new(word: Word, text: impl Into<String>) -> Self {
-        Self { code: word.code().to_owned(), text: text.into(), since: None }
+    pub fn new(code: VerdictCode, text: impl Into<String>) -> Self {
+        Self { code: code.code().to_owned(), text: text.into(), since: None }
     }
 
     /// Parses the verdict's code. Returns `None` for an unknown code, which comes from a newer
     /// version of lockkeeper.
     #[must_use]
-    pub fn word(&self) -> Option<Word> {
-        Word::ALL.iter().copied().find(|word| word.code() == self.code)
+    pub fn known_code(&self) -> Option<VerdictCode> {
+        VerdictCode::ALL.iter().copied().find(|word| word.code() == self.code)
     }
 
     #[must_use]
-    pub fn is(&self, word: Word) -> bool {
-        self.code == word.code()
+    pub fn has_code(&self, code: VerdictCode) -> bool {
+        self.code == code.code()
     }
 
     /// Sets the time since which the verdict has applied.

@@ -1,29 +1,36 @@
 //! `doctor` findings for machines that share a machine id.
 
-use super::finding::{Finding, trouble};
+use super::finding::{DoctorFinding, trouble};
 use crate::{
-    cycle::verdict::Word,
+    cycle::verdict::VerdictCode,
     fleet::{duplicates, overview::Fleet},
 };
 
 /// Returns the commands that fix a duplicate machine id.
-pub(super) fn fixes() -> Vec<String> {
+pub(super) fn fix_commands() -> Vec<String> {
     vec![
-        format!("{}  # as root on each clone, while it holds no slot", duplicates::NEW_MACHINE_ID),
+        format!(
+            "{}  # as root on each clone, while it holds no slot",
+            duplicates::NEW_MACHINE_ID_COMMAND
+        ),
         "rebootctl reboot --now  # on that clone".to_owned(),
     ]
 }
 
 /// Adds a finding for each machine id that several machines of `fleet` share, keeping the worst findings first.
-pub fn add(findings: &mut Vec<Finding>, fleet: &Fleet) {
-    let found: Vec<Finding> = (fleet.machines.values())
-        .filter_map(|machine| duplicates::sentence(&duplicates::names(&machine.record)))
-        .map(|text| trouble("duplicate-machine-id", text).fix(fixes()))
+pub fn add_findings(findings: &mut Vec<DoctorFinding>, fleet: &Fleet) {
+    let found: Vec<DoctorFinding> = (fleet.machines.values())
+        .filter_map(|machine| {
+            duplicates::duplicate_id_message(&duplicates::duplicate_names(&machine.record))
+        })
+        .map(|text| trouble("duplicate-machine-id", text).with_commands(fix_commands()))
         .collect();
     if found.is_empty() {
         return;
     }
     // The fleet's records are newer than the agent's own verdict.
-    findings.retain(|old| old.code != Word::DuplicateMachineId.code() && old.code != "lock-well");
+    findings.retain(|old| {
+        old.code != VerdictCode::DuplicateMachineId.code() && old.code != "lock-well"
+    });
     findings.splice(..0, found);
 }

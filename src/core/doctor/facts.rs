@@ -4,83 +4,83 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::updaters::Neighbours;
+use super::updaters::OtherUpdaters;
 use crate::{
     cycle::verdict::Verdict,
-    fleet::{overview, record::Relayed},
+    fleet::{overview, record::RelayedRecord},
     lock::{
-        quorum::Cluster,
-        semaphore::{Halt, Holder, SlotsView},
+        quorum::EtcdCluster,
+        semaphore::{GroupView, Halt, Holder},
     },
 };
 
 /// A problem that has lasted longer than this is not going to fix itself.
-const DAY: SignedDuration = SignedDuration::from_hours(24);
+const PERSISTENT_AFTER: SignedDuration = SignedDuration::from_hours(24);
 
 /// Everything that `doctor` has observed about this machine and the lock store.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub struct DoctorFacts {
     /// The facts about this machine; `None` if `doctor` examines only a lock store given on the
     /// command line.
-    pub machine: Option<Machine>,
+    pub machine: Option<MachineFacts>,
     /// The facts about the fleet's lock store; `None` if this machine uses none.
-    pub store: Option<Store>,
+    pub store: Option<StoreFacts>,
 }
 
 /// The facts that `doctor` has observed about the local machine.
 #[derive(Clone, Debug)]
-pub struct Machine {
+pub struct MachineFacts {
     /// The configured strategy, or the error in the configuration.
-    pub mode: Result<Mode, String>,
+    pub mode: Result<StrategyKind, String>,
     /// The state of the agent, or why the agent does not respond.
-    pub agent: Result<Agent, String>,
+    pub agent: Result<AgentFacts, String>,
     /// Whether the clock is synchronised, or why that is unknown.
-    pub clock: Result<bool, String>,
+    pub clock_synchronised: Result<bool, String>,
     /// The other programs that update or reboot this machine, or why they cannot be determined.
-    pub neighbours: Result<Neighbours, String>,
+    pub other_updaters: Result<OtherUpdaters, String>,
     /// One message for each of the administrator's health checks that cannot be run.
-    pub checks: Vec<String>,
+    pub unrunnable_checks: Vec<String>,
     /// One message for each hook that cannot be run.
-    pub hooks: Vec<String>,
+    pub unrunnable_hooks: Vec<String>,
     /// One message for each configured file that the agent or a probe cannot read or use.
     pub unusable_files: Vec<String>,
     /// A message if the executor's state directory is a symlink, which keeps systemd from starting
     /// the executor.
-    pub folder_moved: Option<String>,
+    pub executor_dir_symlink: Option<String>,
     /// A message if the root file system is volatile, so that installed updates are lost at the
     /// next boot.
-    pub root_forgets: Option<String>,
+    pub volatile_root: Option<String>,
     /// An etcd credential file that the calling user may not read, so that etcd was not examined.
     pub credential_denied: Option<String>,
     /// A message if the kernel comes from a repository that `packages.origins` excludes. It ends
     /// with the setting that would include the repository.
-    pub kernel_left_out: Option<String>,
+    pub kernel_origin_excluded: Option<String>,
     /// The packages of the staged plan that cannot be rolled back, each with version and reason.
     pub without_rollback: Vec<String>,
     /// One message for each of the administrator's health checks that is already failing.
-    pub failing: Vec<String>,
+    pub failing_checks: Vec<String>,
     /// One message for each workload that any reboot would lose or bring into conflict with
     /// another.
-    pub at_risk: Vec<String>,
+    pub workloads_at_risk: Vec<String>,
 }
 
 /// The configured update strategy, reduced to the cases that `doctor` distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum StrategyKind {
     /// lockkeeper never changes the machine.
     Off,
     /// The machine updates and reboots without a fleet lock.
-    Alone,
+    Standalone,
     /// The machine takes turns with others under the fleet's lock.
     Fleet,
 }
 
 /// The state that a running agent reports to `doctor`.
 #[derive(Clone, Debug, Default)]
-pub struct Agent {
+pub struct AgentFacts {
     pub version: String,
     /// All verdicts that `rebootctl explain` shows.
-    pub explained: Vec<Waits>,
+    pub verdicts: Vec<AgedVerdict>,
     /// The agent has never rebooted this machine.
     pub never_rebooted: bool,
     /// The halts that the agent sees, each with its group name.
@@ -89,42 +89,43 @@ pub struct Agent {
 
 /// A verdict from `rebootctl explain`, and whether it has persisted for long.
 #[derive(Clone, Debug)]
-pub struct Waits {
+pub struct AgedVerdict {
     pub verdict: Verdict,
     /// The verdict has applied for more than a day, or its start is unknown.
-    pub long: bool,
+    pub persistent: bool,
 }
 
-impl Waits {
+impl AgedVerdict {
     /// Wraps `verdict`, measuring its age at `now`.
     #[must_use]
-    pub fn at(verdict: Verdict, now: Timestamp) -> Self {
-        let long = verdict.since.is_none_or(|since| now.duration_since(since) > DAY);
-        Self { verdict, long }
+    pub fn new(verdict: Verdict, now: Timestamp) -> Self {
+        let persistent =
+            verdict.since.is_none_or(|since| now.duration_since(since) > PERSISTENT_AFTER);
+        Self { verdict, persistent }
     }
 }
 
 /// The facts that `doctor` has observed about a fleet's lock store.
 #[derive(Clone, Debug)]
-pub struct Store {
+pub struct StoreFacts {
     /// The `etcdctl` command line for this cluster (`etcdctl --endpoints=…`).
     pub etcdctl: String,
     /// The options with which `rebootctl` reaches this store (` --endpoint …`); empty on a machine
     /// of the fleet.
-    pub target: String,
+    pub rebootctl_options: String,
     /// The prefix of all of lockkeeper's keys in etcd.
     pub prefix: String,
     /// The state of the etcd cluster, or why no member is reachable.
-    pub cluster: Result<Cluster, String>,
+    pub cluster: Result<EtcdCluster, String>,
     /// Each group's lock, or why it cannot be read.
-    pub groups: BTreeMap<String, Result<SlotsView, String>>,
+    pub groups: BTreeMap<String, Result<GroupView, String>>,
     /// All nodes that have published a record, by node id, or why the records cannot be read.
-    pub nodes: Result<BTreeMap<String, Node>, String>,
+    pub nodes: Result<BTreeMap<String, NodeFacts>, String>,
 }
 
 /// The facts that `doctor` has read about one node from the lock store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct NodeFacts {
     /// Host name.
     pub name: String,
     /// The cycle phase that the node last published.
@@ -134,14 +135,19 @@ pub struct Node {
     pub alive: bool,
 }
 
-impl Node {
+impl NodeFacts {
     /// Builds the facts for a FleetLock client that holds a slot. The protocol has no heartbeat,
     /// and only our agents send a `record`. So the client counts as alive while its record is
     /// recent, and for an hour after it took the slot unless a hub has marked it as overdue.
     #[must_use]
-    pub fn of_client(holder: &Holder, record: Option<&Relayed>, now: Timestamp) -> Self {
-        let reports = record
-            .is_some_and(|record| overview::Machine::relayed(record, now).silent_secs.is_none());
+    pub fn from_hub_client(
+        holder: &Holder,
+        record: Option<&RelayedRecord>,
+        now: Timestamp,
+    ) -> Self {
+        let reports = record.is_some_and(|record| {
+            overview::FleetMachine::from_relayed(record, now).silent_secs.is_none()
+        });
         let on_time =
             !holder.overdue && now.duration_since(holder.since) < SignedDuration::from_hours(1);
         Self {

@@ -18,7 +18,7 @@ pub enum Severity {
 
 /// One result of `rebootctl doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
+pub struct DoctorFinding {
     pub severity: Severity,
     /// The finding's stable identifier, such as `quorum-lost`.
     pub code: String,
@@ -28,35 +28,35 @@ pub struct Finding {
     pub commands: Vec<String>,
 }
 
-impl Finding {
+impl DoctorFinding {
     pub(super) fn new(severity: Severity, code: &str, text: impl Into<String>) -> Self {
         Self { severity, code: code.to_owned(), text: text.into(), commands: Vec::new() }
     }
 
-    pub(super) fn fix(mut self, commands: impl IntoIterator<Item = String>) -> Self {
+    pub(super) fn with_commands(mut self, commands: impl IntoIterator<Item = String>) -> Self {
         self.commands.extend(commands);
         self
     }
 }
 
-pub(super) fn trouble(code: &str, text: impl Into<String>) -> Finding {
-    Finding::new(Severity::Trouble, code, text)
+pub(super) fn trouble(code: &str, text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding::new(Severity::Trouble, code, text)
 }
 
-pub(super) fn warning(code: &str, text: impl Into<String>) -> Finding {
-    Finding::new(Severity::Warning, code, text)
+pub(super) fn warning(code: &str, text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding::new(Severity::Warning, code, text)
 }
 
-pub(super) fn note(code: &str, text: impl Into<String>) -> Finding {
-    Finding::new(Severity::Note, code, text)
+pub(super) fn note(code: &str, text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding::new(Severity::Note, code, text)
 }
 
-pub(super) fn well(code: &str, text: impl Into<String>) -> Finding {
-    Finding::new(Severity::Ok, code, text)
+pub(super) fn healthy(code: &str, text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding::new(Severity::Ok, code, text)
 }
 
 /// Returns whether any finding has the severity `Trouble`, so that an administrator must act.
 #[must_use]
-pub fn in_trouble(findings: &[Finding]) -> bool {
+pub fn has_trouble(findings: &[DoctorFinding]) -> bool {
     findings.iter().any(|finding| finding.severity == Severity::Trouble)
 }

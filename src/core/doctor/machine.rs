@@ -2,37 +2,47 @@
 //! updaters.
 
 use super::{
-    facts::{Machine, Mode},
-    finding::{Finding, note, trouble, warning, well},
-    kept, neighbours,
+    facts::{MachineFacts, StrategyKind},
+    finding::{DoctorFinding, healthy, note, trouble, warning},
+    updater_conflicts, verdicts,
 };
-use crate::cycle::reason;
+use crate::cycle::failure_reason;
 
 /// Returns the findings about this machine. `store_examined` is true if `doctor` also reads the
 /// lock store, which then reports the halts.
-pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
-    let agent_says = machine.agent.as_ref().ok();
-    let explained = agent_says.map(|agent| agent.explained.as_slice()).unwrap_or_default();
-    let halts = agent_says.filter(|_| !lock_is_seen).map(|agent| agent.halts.as_slice());
-    let of_files =
-        [checks(machine), hooks(machine), folder(machine), memory(machine), kernel(machine)];
-    let findings: Vec<Finding> = [mode(machine), agent(machine), clock(machine), untried(machine)]
-        .into_iter()
-        .chain(of_files)
-        .flatten()
-        .chain(machine.credential_denied.as_deref().map(not_examined))
-        .chain(machine.unusable_files.iter().map(unusable_file))
-        .chain(kept::examine(explained))
-        .chain(kept::outage(explained))
-        .chain(kept::halts(halts.unwrap_or_default()))
-        .chain(neighbours::examine(machine))
-        .chain(no_rollback(machine))
-        .chain(machine.failing.iter().map(failing))
-        .chain(machine.at_risk.iter().map(at_risk))
-        .collect();
+pub(super) fn diagnose(machine: &MachineFacts, store_examined: bool) -> Vec<DoctorFinding> {
+    let agent_facts = machine.agent.as_ref().ok();
+    let explained = agent_facts.map(|agent| agent.verdicts.as_slice()).unwrap_or_default();
+    let halts = agent_facts.filter(|_| !store_examined).map(|agent| agent.halts.as_slice());
+    let file_findings = [
+        unrunnable_checks_finding(machine),
+        unrunnable_hooks_finding(machine),
+        check_executor_dir(machine),
+        check_volatile_root(machine),
+        check_kernel_origin(machine),
+    ];
+    let findings: Vec<DoctorFinding> = [
+        check_strategy(machine),
+        check_agent(machine),
+        check_clock(machine),
+        check_never_rebooted(machine),
+    ]
+    .into_iter()
+    .chain(file_findings)
+    .flatten()
+    .chain(machine.credential_denied.as_deref().map(credential_denied_finding))
+    .chain(machine.unusable_files.iter().map(unusable_file_finding))
+    .chain(verdicts::diagnose(explained))
+    .chain(verdicts::outage_finding(explained))
+    .chain(verdicts::halt_findings(halts.unwrap_or_default()))
+    .chain(updater_conflicts::diagnose(machine))
+    .chain(check_rollback_coverage(machine))
+    .chain(machine.failing_checks.iter().map(failing_check_finding))
+    .chain(machine.workloads_at_risk.iter().map(workload_at_risk_finding))
+    .collect();
     if findings.is_empty() {
         let version = machine.agent.as_ref().map_or("", |agent| &agent.version);
-        return vec![well(
+        return vec![healthy(
             "machine-well",
             format!("the agent (version {version}) runs and this machine's clock is synchronised"),
         )];
@@ -40,25 +50,25 @@ pub(super) fn examine(machine: &Machine, lock_is_seen: bool) -> Vec<Finding> {
     findings
 }
 
-fn mode(machine: &Machine) -> Option<Finding> {
+fn check_strategy(machine: &MachineFacts) -> Option<DoctorFinding> {
     match &machine.mode {
         Err(why) => Some(
             trouble("configuration-bad", format!("the configuration has errors: {why}"))
-                .fix(["rebootctl config check".to_owned()]),
+                .with_commands(["rebootctl config check".to_owned()]),
         ),
-        Ok(Mode::Off) => Some(note(
+        Ok(StrategyKind::Off) => Some(note(
             "strategy-off",
             "strategy is \"off\": lockkeeper checks and stages, and never touches this machine",
         )),
-        Ok(Mode::Alone) => Some(note(
+        Ok(StrategyKind::Standalone) => Some(note(
             "no-fleet",
             "strategy is \"reboot\": this machine reboots on its own and does not take turns with other machines",
         )),
-        Ok(Mode::Fleet) => None,
+        Ok(StrategyKind::Fleet) => None,
     }
 }
 
-fn agent(machine: &Machine) -> Option<Finding> {
+fn check_agent(machine: &MachineFacts) -> Option<DoctorFinding> {
     match &machine.agent {
         Err(why) => Some(
             trouble(
@@ -67,7 +77,7 @@ fn agent(machine: &Machine) -> Option<Finding> {
                     "lockkeeperd does not respond: {why}; this machine is not updated, and any slot that it holds is not released"
                 ),
             )
-            .fix([
+            .with_commands([
                 "systemctl status lockkeeperd".to_owned(),
                 "journalctl -u lockkeeperd -n 50".to_owned(),
                 "systemctl enable --now lockkeeperd".to_owned(),
@@ -77,8 +87,8 @@ fn agent(machine: &Machine) -> Option<Finding> {
     }
 }
 
-fn clock(machine: &Machine) -> Option<Finding> {
-    match &machine.clock {
+fn check_clock(machine: &MachineFacts) -> Option<DoctorFinding> {
+    match &machine.clock_synchronised {
         Ok(true) => None,
         Ok(false) => Some(
             warning(
@@ -86,7 +96,10 @@ fn clock(machine: &Machine) -> Option<Finding> {
                 "this machine's clock is not synchronised: the lock does not depend on it, but \
                  maintenance windows, freeze dates and certificates do",
             )
-            .fix(["timedatectl set-ntp true".to_owned(), "timedatectl timesync-status".to_owned()]),
+            .with_commands([
+                "timedatectl set-ntp true".to_owned(),
+                "timedatectl timesync-status".to_owned(),
+            ]),
         ),
         Err(why) => Some(note(
             "clock-unknown",
@@ -97,30 +110,32 @@ fn clock(machine: &Machine) -> Option<Finding> {
 
 /// Suggests a rehearsal if lockkeeper has never rebooted this machine. Services that do not survive
 /// a reboot should be found by day, not during the first update that needs one.
-fn untried(machine: &Machine) -> Option<Finding> {
-    let acts = matches!(machine.mode, Ok(Mode::Alone | Mode::Fleet));
+fn check_never_rebooted(machine: &MachineFacts) -> Option<DoctorFinding> {
+    let is_enabled = matches!(machine.mode, Ok(StrategyKind::Standalone | StrategyKind::Fleet));
     let never = machine.agent.as_ref().is_ok_and(|agent| agent.never_rebooted);
     let text = "lockkeeper has never rebooted this machine, so it is not known yet whether everything comes back by itself";
-    let try_it = "rebootctl rehearse  # a reboot in its turn, without an update".to_owned();
-    (acts && never).then(|| note("never-rebooted", text).fix([try_it]))
+    let rehearse = "rebootctl rehearse  # a reboot in its turn, without an update".to_owned();
+    (is_enabled && never).then(|| note("never-rebooted", text).with_commands([rehearse]))
 }
 
-fn checks(machine: &Machine) -> Option<Finding> {
-    let sentences = machine.checks.join("; ");
+fn unrunnable_checks_finding(machine: &MachineFacts) -> Option<DoctorFinding> {
+    let sentences = machine.unrunnable_checks.join("; ");
     let text = format!("{sentences}; no update starts here until that is fixed");
-    let look = "ls -la /etc/lockkeeper/health.d /usr/lib/lockkeeper/health.d".to_owned();
-    (!machine.checks.is_empty()).then(|| trouble("check-cannot-run", text).fix([look]))
+    let inspect = "ls -la /etc/lockkeeper/health.d /usr/lib/lockkeeper/health.d".to_owned();
+    (!machine.unrunnable_checks.is_empty())
+        .then(|| trouble("check-cannot-run", text).with_commands([inspect]))
 }
 
-fn hooks(machine: &Machine) -> Option<Finding> {
-    let sentences = machine.hooks.join("; ");
+fn unrunnable_hooks_finding(machine: &MachineFacts) -> Option<DoctorFinding> {
+    let sentences = machine.unrunnable_hooks.join("; ");
     let text = format!("{sentences}; a hook that cannot be run counts as failed");
-    let look = "rebootctl hooks    # lists all hooks".to_owned();
-    (!machine.hooks.is_empty()).then(|| trouble("hook-cannot-run", text).fix([look]))
+    let inspect = "rebootctl hooks    # lists all hooks".to_owned();
+    (!machine.unrunnable_hooks.is_empty())
+        .then(|| trouble("hook-cannot-run", text).with_commands([inspect]))
 }
 
-fn folder(machine: &Machine) -> Option<Finding> {
-    let text = machine.folder_moved.as_ref()?;
+fn check_executor_dir(machine: &MachineFacts) -> Option<DoctorFinding> {
+    let text = machine.executor_dir_symlink.as_ref()?;
     let commands = [
         "systemctl stop lockkeeper-executor",
         "folder=$(readlink -f /var/lib/lockkeeper-executor)",
@@ -128,76 +143,82 @@ fn folder(machine: &Machine) -> Option<Finding> {
         "echo \"$folder /var/lib/lockkeeper-executor none bind 0 0\" >> /etc/fstab",
         "mount /var/lib/lockkeeper-executor",
     ];
-    Some(trouble("folder-moved", text).fix(commands.map(str::to_owned)))
+    Some(trouble("folder-moved", text).with_commands(commands.map(str::to_owned)))
 }
 
-fn memory(machine: &Machine) -> Option<Finding> {
-    let text = machine.root_forgets.as_ref()?;
-    let look = "findmnt -T /usr; findmnt -T /var/lib/dpkg".to_owned();
-    Some(trouble("root-forgets", text).fix([look]))
+fn check_volatile_root(machine: &MachineFacts) -> Option<DoctorFinding> {
+    let text = machine.volatile_root.as_ref()?;
+    let inspect = "findmnt -T /usr; findmnt -T /var/lib/dpkg".to_owned();
+    Some(trouble("root-forgets", text).with_commands([inspect]))
 }
 
-fn unusable_file(sentence: &String) -> Finding {
-    trouble("file-unusable", sentence).fix(["rebootctl config check".to_owned()])
+fn unusable_file_finding(sentence: &String) -> DoctorFinding {
+    trouble("file-unusable", sentence).with_commands(["rebootctl config check".to_owned()])
 }
 
-fn not_examined(file: &str) -> Finding {
+fn credential_denied_finding(file: &str) -> DoctorFinding {
     let text =
         format!("you may not read {file}, so only the agent's view of the lock was examined");
-    note("etcd-not-examined", text).fix(["sudo rebootctl doctor".to_owned()])
+    note("etcd-not-examined", text).with_commands(["sudo rebootctl doctor".to_owned()])
 }
 
-fn kernel(machine: &Machine) -> Option<Finding> {
-    let text = machine.kernel_left_out.as_ref()?;
+fn check_kernel_origin(machine: &MachineFacts) -> Option<DoctorFinding> {
+    let text = machine.kernel_origin_excluded.as_ref()?;
     let line = text.split_once("packages.origins = ").map(|(_, line)| line);
     let line = line.map(|line| format!("# in [packages]: origins = {line}"));
-    Some(warning("kernel-left-out", text).fix(line))
+    Some(warning("kernel-left-out", text).with_commands(line))
 }
 
-fn no_rollback(machine: &Machine) -> Option<Finding> {
-    let packages = reason::list(&machine.without_rollback, reason::MAX_BYTES);
+fn check_rollback_coverage(machine: &MachineFacts) -> Option<DoctorFinding> {
+    let packages =
+        failure_reason::join_sentences(&machine.without_rollback, failure_reason::MAX_BYTES);
     let text =
         format!("if the staged update fails, these packages cannot be rolled back: {packages}");
-    let look = "rebootctl plan    # lists all of them".to_owned();
-    (!packages.is_empty()).then(|| warning("no-rollback", text).fix([look]))
+    let inspect = "rebootctl plan    # lists all of them".to_owned();
+    (!packages.is_empty()).then(|| warning("no-rollback", text).with_commands([inspect]))
 }
 
-fn failing(sentence: &String) -> Finding {
-    let text = format!("{sentence}; because it already fails, it is ignored when an update is verified");
-    let look = "rebootctl config check  # is the check configured as intended?".to_owned();
-    warning("check-fails", text).fix([look])
+fn failing_check_finding(sentence: &String) -> DoctorFinding {
+    let text =
+        format!("{sentence}; because it already fails, it is ignored when an update is verified");
+    let inspect = "rebootctl config check  # is the check configured as intended?".to_owned();
+    warning("check-fails", text).with_commands([inspect])
 }
 
-fn at_risk(sentence: &String) -> Finding {
-    let look = "rebootctl workloads    # shows what a reboot does to each workload".to_owned();
-    warning("workload-at-risk", sentence).fix([look])
+fn workload_at_risk_finding(sentence: &String) -> DoctorFinding {
+    let inspect = "rebootctl workloads    # shows what a reboot does to each workload".to_owned();
+    warning("workload-at-risk", sentence).with_commands([inspect])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
-        cycle::verdict::{Verdict, Word},
+        cycle::verdict::{Verdict, VerdictCode},
         doctor::{
-            facts::{Agent, Waits},
+            facts::{AgedVerdict, AgentFacts},
             finding::Severity,
-            testing::good,
+            testing::healthy_machine,
         },
         lock::semaphore::Halt,
     };
 
-    fn only(machine: &Machine) -> Finding {
-        let mut found = examine(machine, false);
+    fn single_finding(machine: &MachineFacts) -> DoctorFinding {
+        let mut found = diagnose(machine, false);
         assert_eq!(found.len(), 1, "{found:?}");
         found.remove(0)
     }
 
     #[test]
-    fn each_part_of_this_machine_has_its_finding() {
+    fn each_machine_problem_yields_its_finding() {
         let broken = || Err("no such thing".to_owned());
-        let waits = |word, long| {
-            let explained = vec![Waits { verdict: Verdict::new(word, "it is so"), long }];
-            Machine { agent: Ok(Agent { explained, ..Agent::default() }), ..good() }
+        let with_verdict = |word, long| {
+            let explained =
+                vec![AgedVerdict { verdict: Verdict::new(word, "it is so"), persistent: long }];
+            MachineFacts {
+                agent: Ok(AgentFacts { verdicts: explained, ..AgentFacts::default() }),
+                ..healthy_machine()
+            }
         };
         let halted = |release: Option<&str>| {
             let halt = Halt {
@@ -208,88 +229,143 @@ mod tests {
                 expires: None,
             };
             let halts = vec![("default".to_owned(), halt)];
-            Machine { agent: Ok(Agent { halts, ..Agent::default() }), ..good() }
+            MachineFacts {
+                agent: Ok(AgentFacts { halts, ..AgentFacts::default() }),
+                ..healthy_machine()
+            }
         };
-        let untried = Agent { never_rebooted: true, ..Agent::default() };
+        let never_rebooted = AgentFacts { never_rebooted: true, ..AgentFacts::default() };
         let table = [
-            (good(), "machine-well", Severity::Ok),
-            (Machine { mode: broken(), ..good() }, "configuration-bad", Severity::Trouble),
-            (Machine { mode: Ok(Mode::Off), ..good() }, "strategy-off", Severity::Note),
-            (Machine { agent: Ok(untried.clone()), ..good() }, "never-rebooted", Severity::Note),
+            (healthy_machine(), "machine-well", Severity::Ok),
             (
-                Machine { agent: Ok(untried), mode: Ok(Mode::Off), ..good() },
+                MachineFacts { mode: broken(), ..healthy_machine() },
+                "configuration-bad",
+                Severity::Trouble,
+            ),
+            (
+                MachineFacts { mode: Ok(StrategyKind::Off), ..healthy_machine() },
                 "strategy-off",
                 Severity::Note,
             ),
-            (Machine { mode: Ok(Mode::Alone), ..good() }, "no-fleet", Severity::Note),
             (
-                Machine { agent: Err("no such name".to_owned()), ..good() },
+                MachineFacts { agent: Ok(never_rebooted.clone()), ..healthy_machine() },
+                "never-rebooted",
+                Severity::Note,
+            ),
+            (
+                MachineFacts {
+                    agent: Ok(never_rebooted),
+                    mode: Ok(StrategyKind::Off),
+                    ..healthy_machine()
+                },
+                "strategy-off",
+                Severity::Note,
+            ),
+            (
+                MachineFacts { mode: Ok(StrategyKind::Standalone), ..healthy_machine() },
+                "no-fleet",
+                Severity::Note,
+            ),
+            (
+                MachineFacts { agent: Err("no such name".to_owned()), ..healthy_machine() },
                 "agent-silent",
                 Severity::Trouble,
             ),
             (halted(Some("p")), "halted", Severity::Trouble),
             (halted(None), "halted", Severity::Warning),
             (
-                Machine { checks: vec!["check a cannot be run".to_owned()], ..good() },
+                MachineFacts {
+                    unrunnable_checks: vec!["check a cannot be run".to_owned()],
+                    ..healthy_machine()
+                },
                 "check-cannot-run",
                 Severity::Trouble,
             ),
             (
-                Machine { hooks: vec!["hook a cannot be run".to_owned()], ..good() },
+                MachineFacts {
+                    unrunnable_hooks: vec!["hook a cannot be run".to_owned()],
+                    ..healthy_machine()
+                },
                 "hook-cannot-run",
                 Severity::Trouble,
             ),
             (
-                Machine { unusable_files: vec!["notify.ca_file: no access".to_owned()], ..good() },
+                MachineFacts {
+                    unusable_files: vec!["notify.ca_file: no access".to_owned()],
+                    ..healthy_machine()
+                },
                 "file-unusable",
                 Severity::Trouble,
             ),
             (
-                Machine { folder_moved: Some("it is a link".to_owned()), ..good() },
+                MachineFacts {
+                    executor_dir_symlink: Some("it is a link".to_owned()),
+                    ..healthy_machine()
+                },
                 "folder-moved",
                 Severity::Trouble,
             ),
             (
-                Machine { kernel_left_out: Some("packages.origins = []".to_owned()), ..good() },
+                MachineFacts {
+                    kernel_origin_excluded: Some("packages.origins = []".to_owned()),
+                    ..healthy_machine()
+                },
                 "kernel-left-out",
                 Severity::Warning,
             ),
             (
-                Machine { failing: vec!["probe shop: 404".to_owned()], ..good() },
+                MachineFacts {
+                    failing_checks: vec!["probe shop: 404".to_owned()],
+                    ..healthy_machine()
+                },
                 "check-fails",
                 Severity::Warning,
             ),
             (
-                Machine { at_risk: vec!["run-u7.service is lost".to_owned()], ..good() },
+                MachineFacts {
+                    workloads_at_risk: vec!["run-u7.service is lost".to_owned()],
+                    ..healthy_machine()
+                },
                 "workload-at-risk",
                 Severity::Warning,
             ),
             (
-                Machine {
+                MachineFacts {
                     without_rollback: vec!["web 1: it is half installed".to_owned()],
-                    ..good()
+                    ..healthy_machine()
                 },
                 "no-rollback",
                 Severity::Warning,
             ),
-            (waits(Word::PackagesBroken, false), "packages-broken", Severity::Warning),
-            (waits(Word::PackagesBroken, true), "packages-broken", Severity::Trouble),
-            (waits(Word::DiskFull, false), "disk-full", Severity::Trouble),
-            (waits(Word::CheckFailed, false), "machine-well", Severity::Ok),
-            (waits(Word::CheckFailed, true), "no-updates", Severity::Trouble),
-            (waits(Word::WindowClosed, true), "machine-well", Severity::Ok),
-            (Machine { clock: Ok(false), ..good() }, "clock-unsynchronised", Severity::Warning),
             (
-                Machine { clock: Err("no such name".to_owned()), ..good() },
+                with_verdict(VerdictCode::PackagesBroken, false),
+                "packages-broken",
+                Severity::Warning,
+            ),
+            (with_verdict(VerdictCode::PackagesBroken, true), "packages-broken", Severity::Trouble),
+            (with_verdict(VerdictCode::DiskFull, false), "disk-full", Severity::Trouble),
+            (with_verdict(VerdictCode::CheckFailed, false), "machine-well", Severity::Ok),
+            (with_verdict(VerdictCode::CheckFailed, true), "no-updates", Severity::Trouble),
+            (with_verdict(VerdictCode::WindowClosed, true), "machine-well", Severity::Ok),
+            (
+                MachineFacts { clock_synchronised: Ok(false), ..healthy_machine() },
+                "clock-unsynchronised",
+                Severity::Warning,
+            ),
+            (
+                MachineFacts {
+                    clock_synchronised: Err("no such name".to_owned()),
+                    ..healthy_machine()
+                },
                 "clock-unknown",
                 Severity::Note,
             ),
         ];
         for (machine, code, severity) in table {
-            let found = only(&machine);
+            let found = single_finding(&machine);
             assert_eq!((found.code.as_str(), found.severity), (code, severity));
-            let mendable = severity >= Severity::Warning || code == "never-rebooted";
-            assert_eq!(!found.commands.is_empty(), mendable, "{code}");
+            let has_fix = severity >= Severity::Warning || code == "never-rebooted";
+            assert_eq!(!found.commands.is_empty(), has_fix, "{code}");
         }
     }
 }

@@ -1,15 +1,18 @@
 //! `doctor` findings for notifications that cannot be delivered.
 
-use super::finding::{Finding, warning};
+use super::finding::{DoctorFinding, warning};
 
 /// Adds a warning for each of the notification sender's delivery `problems`, keeping the worst
 /// findings first.
-pub fn add(findings: &mut Vec<Finding>, problems: &[String]) {
+pub fn add_findings(findings: &mut Vec<DoctorFinding>, problems: &[String]) {
     findings.extend(problems.iter().map(|problem| {
         let commands = vec![
             "rebootctl notify --test   # if the hub sends: lockkeeper-hub --notify-test".to_owned(),
         ];
-        Finding { commands, ..warning("notify-failed", format!("{problem}; delivery will be retried")) }
+        DoctorFinding {
+            commands,
+            ..warning("notify-failed", format!("{problem}; delivery will be retried"))
+        }
     }));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
 }

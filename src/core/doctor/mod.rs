@@ -5,32 +5,34 @@
 //! findings from the facts. docs/doctor.md lists every finding.
 
 pub use self::{
-    facts::{Agent, Facts, Machine, Mode, Node, Store, Waits},
-    finding::{Finding, Severity, in_trouble},
-    updaters::{CronApt, Neighbours, PackageKit, Unattended},
+    facts::{
+        AgedVerdict, AgentFacts, DoctorFacts, MachineFacts, NodeFacts, StoreFacts, StrategyKind,
+    },
+    finding::{DoctorFinding, Severity, has_trouble},
+    updaters::{CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
 pub mod duplicates;
 mod etcd;
 mod facts;
 mod finding;
-mod kept;
 mod lock;
 mod machine;
 pub mod messages;
-mod neighbours;
+mod updater_conflicts;
 pub(crate) mod updaters;
+mod verdicts;
 
 /// Derives the findings from `facts`, most severe first.
 #[must_use]
-pub fn examine(facts: &Facts) -> Vec<Finding> {
+pub fn diagnose(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     if let Some(store) = &facts.store {
-        findings.extend(etcd::examine(store, facts.machine.is_some()));
-        findings.extend(lock::examine(store));
+        findings.extend(etcd::diagnose(store, facts.machine.is_some()));
+        findings.extend(lock::diagnose(store));
     }
     if let Some(machine) = &facts.machine {
-        findings.extend(machine::examine(machine, facts.store.is_some()));
+        findings.extend(machine::diagnose(machine, facts.store.is_some()));
     }
     // The sort is stable, so related findings stay together.
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
@@ -41,27 +43,27 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
 #[cfg(test)]
 mod testing {
     use super::{
-        Neighbours,
-        facts::{Agent, Machine, Mode},
+        OtherUpdaters,
+        facts::{AgentFacts, MachineFacts, StrategyKind},
     };
 
     /// Returns the facts of a machine without any problem.
-    pub fn good() -> Machine {
-        Machine {
-            mode: Ok(Mode::Fleet),
-            agent: Ok(Agent { version: "0.1.0".to_owned(), ..Agent::default() }),
-            clock: Ok(true),
-            neighbours: Ok(Neighbours::default()),
-            checks: Vec::new(),
-            hooks: Vec::new(),
-            failing: Vec::new(),
-            folder_moved: None,
-            root_forgets: None,
+    pub fn healthy_machine() -> MachineFacts {
+        MachineFacts {
+            mode: Ok(StrategyKind::Fleet),
+            agent: Ok(AgentFacts { version: "0.1.0".to_owned(), ..AgentFacts::default() }),
+            clock_synchronised: Ok(true),
+            other_updaters: Ok(OtherUpdaters::default()),
+            unrunnable_checks: Vec::new(),
+            unrunnable_hooks: Vec::new(),
+            failing_checks: Vec::new(),
+            executor_dir_symlink: None,
+            volatile_root: None,
             credential_denied: None,
             unusable_files: Vec::new(),
-            kernel_left_out: None,
+            kernel_origin_excluded: None,
             without_rollback: Vec::new(),
-            at_risk: Vec::new(),
+            workloads_at_risk: Vec::new(),
         }
     }
 }

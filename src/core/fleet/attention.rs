@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::overview::{Fleet, Machine};
+use super::overview::{Fleet, FleetMachine};
 use crate::{
-    cycle::verdict::{Concern, Word},
+    cycle::verdict::{ConcernLevel, VerdictCode},
     lock::semaphore::{Halt, Holder},
     text,
 };
@@ -17,43 +17,43 @@ pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The kinds of problem that need an administrator, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum TroubleKind {
     /// A machine has held its lock slot for longer than expected.
-    NotBack,
+    Overdue,
     /// A package's maintainer script seems to hang.
-    Stalled,
+    ScriptStalled,
     /// A lock group is halted.
     Halted,
     /// A machine has had no successful update check for too long.
     Unchecked,
     /// Security updates are kept back until an administrator acts.
-    Security,
+    SecurityKeptBack,
     /// A machine's verdict says that it cannot proceed until an administrator acts.
     Stuck,
     /// A machine has stopped reporting although it holds no lock slot.
-    NotHeard,
+    NotReporting,
 }
 
-impl Kind {
+impl TroubleKind {
     /// Returns the heading under which the web page and notifications list this kind of problem.
     #[must_use]
     pub const fn title(self) -> &'static str {
         match self {
-            Self::NotBack => "Not back",
-            Self::Stalled => "Script stalled",
+            Self::Overdue => "Not back",
+            Self::ScriptStalled => "Script stalled",
             Self::Halted => "Halted",
             Self::Unchecked => "No successful check",
-            Self::Security => "Security updates kept back",
+            Self::SecurityKeptBack => "Security updates kept back",
             Self::Stuck => "Blocked",
-            Self::NotHeard => "Not reporting",
+            Self::NotReporting => "Not reporting",
         }
     }
 }
 
 /// One problem in the fleet that needs an administrator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble<'a> {
-    pub kind: Kind,
+pub struct FleetTrouble<'a> {
+    pub kind: TroubleKind,
     /// The affected node's id, or the group name for a halt.
     pub id: &'a str,
     /// The affected node's host name, or the group name for a halt.
@@ -66,57 +66,72 @@ pub struct Trouble<'a> {
 
 /// Returns all problems that need an administrator, most urgent first.
 #[must_use]
-pub fn troubles(
+pub fn find_troubles(
     fleet: &Fleet,
     now: Timestamp,
     unchecked_after: Option<Duration>,
-) -> Vec<Trouble<'_>> {
+) -> Vec<FleetTrouble<'_>> {
     let holders = fleet.holders();
-    let late = holders.values().filter(|(holder, _)| holder.overdue);
-    let mut found: Vec<_> = late.map(|(holder, groups)| not_back(fleet, holder, groups)).collect();
+    let overdue = holders.values().filter(|(holder, _)| holder.overdue);
+    let mut found: Vec<_> =
+        overdue.map(|(holder, groups)| overdue_trouble(fleet, holder, groups)).collect();
     found.extend(
         fleet
             .groups
             .iter()
-            .filter_map(|(group, view)| Some(halted(group, view.slots.halt.as_ref()?))),
+            .filter_map(|(group, view)| Some(halt_trouble(group, view.slots.halt.as_ref()?))),
     );
     for (id, machine) in &fleet.machines {
         let name = &machine.record.name;
-        if let Some(text) = says(machine, |word| word == Word::ScriptStalled) {
-            found.push(Trouble { kind: Kind::Stalled, id, name, text, advice: None });
+        if let Some(text) = find_verdict_text(machine, |word| word == VerdictCode::ScriptStalled) {
+            found.push(FleetTrouble {
+                kind: TroubleKind::ScriptStalled,
+                id,
+                name,
+                text,
+                advice: None,
+            });
         }
         // A machine that is being updated is expected not to report, and does not check for
         // updates.
-        if holders.get(id.as_str()).is_some_and(|(holder, _)| holder.overdue || !holder.by_hand()) {
+        if holders.get(id.as_str()).is_some_and(|(holder, _)| holder.overdue || !holder.is_manual())
+        {
             continue;
         }
-        let stuck = |word: Word| {
-            word.concern() == Concern::Now && ![Word::Halted, Word::ScriptStalled].contains(&word)
+        let is_stuck = |word: VerdictCode| {
+            word.concern() == ConcernLevel::NeedsAction
+                && ![VerdictCode::Halted, VerdictCode::ScriptStalled].contains(&word)
         };
-        let each = [
-            (Kind::Unchecked, unchecked_after.and_then(|limit| unchecked(machine, now, limit))),
-            (Kind::Security, says(machine, |word| word == Word::SecurityWaits)),
-            (Kind::Stuck, says(machine, stuck)),
-            (Kind::NotHeard, machine.silent_secs.map(|_| machine.sentence())),
+        let candidates = [
+            (
+                TroubleKind::Unchecked,
+                unchecked_after.and_then(|limit| describe_missed_checks(machine, now, limit)),
+            ),
+            (
+                TroubleKind::SecurityKeptBack,
+                find_verdict_text(machine, |word| word == VerdictCode::SecurityWaits),
+            ),
+            (TroubleKind::Stuck, find_verdict_text(machine, is_stuck)),
+            (TroubleKind::NotReporting, machine.silent_secs.map(|_| machine.status_line())),
         ];
-        found.extend(each.into_iter().filter_map(|(kind, text)| {
-            Some(Trouble { kind, id, name, text: text?, advice: None })
+        found.extend(candidates.into_iter().filter_map(|(kind, text)| {
+            Some(FleetTrouble { kind, id, name, text: text?, advice: None })
         }));
     }
     found.sort_by_key(|trouble| (trouble.kind, trouble.name));
     found
 }
 
-fn not_back<'a>(fleet: &Fleet, holder: &'a Holder, groups: &[&str]) -> Trouble<'a> {
+fn overdue_trouble<'a>(fleet: &Fleet, holder: &'a Holder, groups: &[&str]) -> FleetTrouble<'a> {
     let last = fleet
         .machines
         .get(&holder.node)
         .map(|machine| format!("; last status: {}", machine.record.text));
-    let id = text::argument(&holder.node);
+    let id = text::shell_quote(&holder.node);
     let command =
         format!("rebootctl unlock {}{id}", if holder.node.starts_with('-') { "-- " } else { "" });
-    Trouble {
-        kind: Kind::NotBack,
+    FleetTrouble {
+        kind: TroubleKind::Overdue,
         id: &holder.node,
         name: &holder.name,
         text: format!(
@@ -129,43 +144,63 @@ fn not_back<'a>(fleet: &Fleet, holder: &'a Holder, groups: &[&str]) -> Trouble<'
     }
 }
 
-fn halted<'a>(group: &'a str, halt: &Halt) -> Trouble<'a> {
+fn halt_trouble<'a>(group: &'a str, halt: &Halt) -> FleetTrouble<'a> {
     let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
-    Trouble {
-        kind: Kind::Halted,
+    FleetTrouble {
+        kind: TroubleKind::Halted,
         id: group,
         name: group,
         text: format!("halted by {} at {}{until}: {}", halt.by, halt.since, halt.reason),
         advice: Some((
             "To resume the group",
-            format!("rebootctl resume --group={}", text::argument(group)),
+            format!("rebootctl resume --group={}", text::shell_quote(group)),
         )),
     }
 }
 
-fn unchecked(machine: &Machine, now: Timestamp, limit: Duration) -> Option<String> {
+fn describe_missed_checks(
+    machine: &FleetMachine,
+    now: Timestamp,
+    limit: Duration,
+) -> Option<String> {
     let report = machine.report()?;
     // A machine that checks once a week is not late after a day.
-    let limit = limit.as_secs().max(2 * u64::from(report.pace.check));
-    let late = |since: Option<Timestamp>, cause: Word, what: &str| {
+    let limit = limit.as_secs().max(2 * u64::from(report.timings.check));
+    let describe_if_late = |since: Option<Timestamp>, cause: VerdictCode, qualifier: &str| {
         let since = since?;
         let age = now.as_second() - since.as_second();
-        let why = || says(machine, |word| word == cause).unwrap_or_else(|| machine.sentence());
-        let text =
-            || format!("no successful check{what} for {}: {}", text::elapsed(since, now), why());
+        let why = || {
+            find_verdict_text(machine, |word| word == cause)
+                .unwrap_or_else(|| machine.status_line())
+        };
+        let text = || {
+            format!("no successful check{qualifier} for {}: {}", text::elapsed(since, now), why())
+        };
         (u64::try_from(age).ok()? >= limit).then(text)
     };
-    late(report.last_check.or(report.known_since), Word::CheckFailed, "")
-        .or_else(|| late(report.source_broken_since, Word::SourceSilent, " of one source"))
+    describe_if_late(report.last_check.or(report.known_since), VerdictCode::CheckFailed, "")
+        .or_else(|| {
+            describe_if_late(
+                report.source_broken_since,
+                VerdictCode::SourceSilent,
+                " of one source",
+            )
+        })
 }
 
 /// Returns the text of the machine's first `explain` verdict whose code satisfies `predicate`.
-fn says(machine: &Machine, wanted: impl Fn(Word) -> bool) -> Option<String> {
+fn find_verdict_text(
+    machine: &FleetMachine,
+    predicate: impl Fn(VerdictCode) -> bool,
+) -> Option<String> {
     let report = machine.report()?;
-    let also = report.also.iter().map(|also| (&also.code, &also.text));
+    let also = report.other_verdicts.iter().map(|also| (&also.code, &also.text));
     let mut all = std::iter::once((&report.verdict, &machine.record.text)).chain(also);
     let is_wanted = |code: &str| {
-        Word::ALL.iter().find(|word| word.code() == code).is_some_and(|word| wanted(*word))
+        VerdictCode::ALL
+            .iter()
+            .find(|word| word.code() == code)
+            .is_some_and(|word| predicate(*word))
     };
     all.find(|(code, _)| is_wanted(code)).map(|(_, text)| text.clone())
 }

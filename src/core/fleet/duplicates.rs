@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::record::{EarlierWriter, NodeRecord, Report};
+use super::record::{EarlierWriter, NodeRecord, NodeReport};
 use crate::text;
 
 /// An earlier writer is forgotten once the current one has reported this many update checks without
 /// being overwritten.
-const CHECKS: u8 = 3;
-const MOST_WRITERS: usize = 8;
+const CHECKS_UNTIL_FORGOTTEN: u8 = 3;
+const MAX_EARLIER_WRITERS: usize = 8;
 /// Host names and ids of earlier writers are truncated to this many bytes.
-const LONGEST_NAME: usize = 64;
+const MAX_NAME_BYTES: usize = 64;
 
 /// Returns `record` with its list of earlier writers filled in from `previous`, the stored record
 /// that it replaces.
@@ -25,7 +25,8 @@ pub fn with_earlier_writers(record: &NodeRecord, previous: Option<&NodeRecord>) 
 }
 
 fn earlier_writers(record: &NodeRecord, previous: &NodeRecord) -> Option<Vec<EarlierWriter>> {
-    let (new, old): (&Report, &Report) = (record.report.as_ref()?, previous.report.as_ref()?);
+    let (new, old): (&NodeReport, &NodeReport) =
+        (record.report.as_ref()?, previous.report.as_ref()?);
     let (writer, last_writer) = (new.writer.as_ref()?, old.writer.as_ref()?);
     let mut earlier = old.earlier_writers.clone();
     if writer.boot == last_writer.boot {
@@ -33,7 +34,7 @@ fn earlier_writers(record: &NodeRecord, previous: &NodeRecord) -> Option<Vec<Ear
         for other in &mut earlier {
             other.checks = other.checks.saturating_add(checked);
         }
-        earlier.retain(|other| other.checks < CHECKS);
+        earlier.retain(|other| other.checks < CHECKS_UNTIL_FORGOTTEN);
         return Some(earlier);
     }
     // A machine never returns to an earlier boot, so the writer in between was another machine.
@@ -50,45 +51,45 @@ fn earlier_writers(record: &NodeRecord, previous: &NodeRecord) -> Option<Vec<Ear
         other.duplicate = false;
     }
     earlier.push(EarlierWriter {
-        name: text::line(&previous.name, LONGEST_NAME),
-        installation: text::line(&last_writer.installation, LONGEST_NAME),
-        boot: text::line(&last_writer.boot, LONGEST_NAME),
+        name: text::truncated_line(&previous.name, MAX_NAME_BYTES),
+        installation: text::truncated_line(&last_writer.installation, MAX_NAME_BYTES),
+        boot: text::truncated_line(&last_writer.boot, MAX_NAME_BYTES),
         duplicate: returned || differs,
         checks: 0,
     });
-    earlier.drain(..earlier.len().saturating_sub(MOST_WRITERS));
+    earlier.drain(..earlier.len().saturating_sub(MAX_EARLIER_WRITERS));
     Some(earlier)
 }
 
 /// Returns the host names of all machines that write this stored record; empty if there is only one
 /// machine.
 #[must_use]
-pub fn names(record: &NodeRecord) -> Vec<String> {
+pub fn duplicate_names(record: &NodeRecord) -> Vec<String> {
     let earlier = record.report.iter().flat_map(|report| &report.earlier_writers);
     let mut names: BTreeSet<&str> =
         earlier.filter(|other| other.duplicate).map(|other| other.name.as_str()).collect();
     if !names.is_empty() {
         names.insert(&record.name);
     }
-    names.into_iter().map(|name| text::line(name, LONGEST_NAME)).collect()
+    names.into_iter().map(|name| text::truncated_line(name, MAX_NAME_BYTES)).collect()
 }
 
 /// Returns the message that these machines share a machine id, or `None` if `names` is empty.
 #[must_use]
-pub fn sentence(names: &[String]) -> Option<String> {
+pub fn duplicate_id_message(names: &[String]) -> Option<String> {
     let machines = match names {
         [] => return None,
         [name] => format!("several machines named {name}"),
-        names => text::some(names.iter().map(String::as_str), MOST_WRITERS),
+        names => text::abbreviated_list(names.iter().map(String::as_str), MAX_EARLIER_WRITERS),
     };
     Some(format!(
         "duplicate machine id: {machines} share it, so the fleet and its load balancers see only one of them; on \
-         each clone, run `{NEW_MACHINE_ID}` as root, and reboot"
+         each clone, run `{NEW_MACHINE_ID_COMMAND}` as root, and reboot"
     ))
 }
 
 /// The shell command that gives a machine a new machine id. It avoids `systemd-machine-id-setup`,
 /// which may find the old id again in D-Bus or in a container's environment. It restarts the agent,
 /// which would otherwise take its next slot under the old id.
-pub(crate) const NEW_MACHINE_ID: &str = "systemd-id128 new > /etc/machine-id && rm -f /var/lib/dbus/machine-id && \
+pub(crate) const NEW_MACHINE_ID_COMMAND: &str = "systemd-id128 new > /etc/machine-id && rm -f /var/lib/dbus/machine-id && \
                                   systemctl restart lockkeeperd";

@@ -8,13 +8,13 @@ use std::{
 use jiff::Timestamp;
 
 use super::{
-    overview::{Fleet, NOT_HEARD, UNKNOWN},
-    record::{NodeRecord, Report},
+    overview::{Fleet, NOT_REPORTING, UNKNOWN_VERDICT},
+    record::{NodeRecord, NodeReport},
 };
 use crate::{
     cycle::{
         state::{DOWN, IN_SERVICE},
-        verdict::Word,
+        verdict::VerdictCode,
     },
     lock::semaphore::Halt,
 };
@@ -24,102 +24,116 @@ pub const ALERT_PREFIX: &str = "Lockkeeper";
 
 /// Renders the Prometheus metrics of one machine.
 #[must_use]
-pub fn of_machine(record: &NodeRecord) -> String {
+pub fn render_machine_metrics(record: &NodeRecord) -> String {
     let Some(report) = &record.report else { return String::new() };
-    let says = |word: Word| {
-        report.verdict == word.code() || report.also.iter().any(|also| also.code == word.code())
+    let has_verdict = |word: VerdictCode| {
+        report.verdict == word.code()
+            || report.other_verdicts.iter().any(|also| also.code == word.code())
     };
     let cycle = report.last_cycle.as_ref();
-    let mut out = Gauges::default();
-    out.each("build_info", "The agent's version.", [([("version", &*report.versions.agent)], 1)]);
-    out.each(
+    let mut out = GaugeWriter::default();
+    out.write_series(
+        "build_info",
+        "The agent's version.",
+        [([("version", &*report.versions.agent)], 1)],
+    );
+    out.write_series(
         "verdict",
         "The current verdict of rebootctl explain.",
         [([("code", &*report.verdict)], 1)],
     );
-    out.flag("in_service", "Whether the machine is in service.", record.service == IN_SERVICE);
-    out.one("staged_packages", "Packages that are ready to install.", report.staged.all);
-    out.one(
+    out.write_flag(
+        "in_service",
+        "Whether the machine is in service.",
+        record.service == IN_SERVICE,
+    );
+    out.write_value("staged_packages", "Packages that are ready to install.", report.staged.all);
+    out.write_value(
         "staged_security_packages",
         "Security updates that are ready to install.",
         report.staged.security,
     );
-    out.one("kept_back_packages", "Updates that will not be installed.", report.kept_back.all);
-    out.one(
+    out.write_value(
+        "kept_back_packages",
+        "Updates that will not be installed.",
+        report.kept_back.all,
+    );
+    out.write_value(
         "kept_back_security_packages",
         "Security updates that will not be installed.",
         report.kept_back.security,
     );
-    out.flag("reboot_required", "Whether a reboot is pending.", !report.reboot.is_empty());
-    out.flag(
+    out.write_flag("reboot_required", "Whether a reboot is pending.", !report.reboot.is_empty());
+    out.write_flag(
         "reboot_unknown",
         "Whether the need for a reboot cannot be determined.",
-        says(Word::RebootUnknown),
+        has_verdict(VerdictCode::RebootUnknown),
     );
-    out.flag("window_open", "Whether the schedule lets an update begin.", report.window_open);
-    let down = says(Word::LockStoreUnreachable) || says(Word::LockStoreUnusable);
-    out.flag("store_up", "Whether the last request to the lock store succeeded.", !down);
-    out.flag(
+    out.write_flag("window_open", "Whether the schedule lets an update begin.", report.window_open);
+    let down = has_verdict(VerdictCode::LockStoreUnreachable)
+        || has_verdict(VerdictCode::LockStoreUnusable);
+    out.write_flag("store_up", "Whether the last request to the lock store succeeded.", !down);
+    out.write_flag(
         "config_in_force",
         "Whether the configuration on disk is in effect.",
-        !says(Word::ConfigurationPending),
+        !has_verdict(VerdictCode::ConfigurationPending),
     );
-    out.flag(
+    out.write_flag(
         "last_cycle_rolled_back",
         "Whether the last update was rolled back.",
         cycle.is_some_and(|cycle| cycle.rolled_back),
     );
-    out.one(
+    out.write_value(
         "cycle_duration_seconds",
         "Median duration of the last cycles; 0 for none.",
-        report.pace.took.unwrap_or(0),
+        report.timings.median_cycle_secs.unwrap_or(0),
     );
-    out.time("last_cycle", "End of the last cycle", cycle.map(|cycle| cycle.at));
-    out.time("last_check_success", "The last successful check", report.last_check);
-    out.time("window_next", "The next opening of a closed window", report.next_opening);
-    out.time(
+    out.write_timestamp("last_cycle", "End of the last cycle", cycle.map(|cycle| cycle.at));
+    out.write_timestamp("last_check_success", "The last successful check", report.last_check);
+    out.write_timestamp("window_next", "The next opening of a closed window", report.next_opening);
+    out.write_timestamp(
         "cycle_wanted",
         "Since when an update or reboot has been pending",
-        report.wanted.as_ref().map(|wanted| wanted.since),
+        report.pending_work.as_ref().map(|wanted| wanted.since),
     );
     out.0
 }
 
 /// Renders the Prometheus metrics of a fleet. `fleet` is `None` if the lock store cannot be read.
 #[must_use]
-pub fn of_fleet(fleet: Option<&Fleet>, message_problems: &[String]) -> String {
-    let mut out = Gauges::default();
-    out.flag("hub_store_up", "Whether the hub can read the lock store.", fleet.is_some());
+pub fn render_fleet_metrics(fleet: Option<&Fleet>, message_problems: &[String]) -> String {
+    let mut out = GaugeWriter::default();
+    out.write_flag("hub_store_up", "Whether the hub can read the lock store.", fleet.is_some());
     if let Some(fleet) = fleet {
-        out.flag(
+        out.write_flag(
             "notify_failing",
             "Whether messages cannot be delivered.",
             !message_problems.is_empty(),
         );
-        groups(&mut out, fleet);
-        machines(&mut out, fleet);
+        write_group_metrics(&mut out, fleet);
+        write_machine_counts(&mut out, fleet);
     }
     out.0
 }
 
-fn groups(out: &mut Gauges, fleet: &Fleet) {
+fn write_group_metrics(out: &mut GaugeWriter, fleet: &Fleet) {
     let groups = || fleet.groups.iter().map(|(group, view)| (("group", group.as_str()), view));
-    out.each(
+    out.write_series(
         "group_slots",
         "Slots of the group.",
         groups().map(|(group, view)| ([group], view.slots.max)),
     );
-    out.each(
+    out.write_series(
         "group_slots_held",
         "Slots that are taken.",
         groups().map(|(group, view)| ([group], view.slots.holders.len())),
     );
-    out.each(
+    out.write_series(
         "group_waiting",
         "Machines in the queue.",
         groups().map(|(group, view)| ([group], view.queue.len())),
     );
-    out.each(
+    out.write_series(
         "group_settling",
         "Whether the group is in its settle time after an unlock.",
         groups().map(|(group, view)| ([group], u8::from(view.settling))),
@@ -129,7 +143,7 @@ fn groups(out: &mut Gauges, fleet: &Fleet) {
         [("admin", true), ("update", false)]
             .map(|(cause, is)| ([group, ("cause", cause)], u8::from(deliberate == Some(is))))
     });
-    out.each("group_halted", "Whether the group is halted.", halts);
+    out.write_series("group_halted", "Whether the group is halted.", halts);
     let holders = || {
         groups().flat_map(|(group, view)| {
             view.slots.holders.iter().map(move |holder| {
@@ -137,45 +151,47 @@ fn groups(out: &mut Gauges, fleet: &Fleet) {
             })
         })
     };
-    out.each(
+    out.write_series(
         "slot_since_timestamp_seconds",
         "When the slot was taken.",
         holders().map(|(labels, holder)| (labels, holder.since.as_second())),
     );
-    out.each(
+    out.write_series(
         "slot_overdue",
         "Whether the holder is overdue.",
         holders().map(|(labels, holder)| (labels, u8::from(holder.overdue))),
     );
 }
 
-fn machines(out: &mut Gauges, fleet: &Fleet) {
+fn write_machine_counts(out: &mut GaugeWriter, fleet: &Fleet) {
     let all = || fleet.machines.values();
-    let states = [IN_SERVICE, "draining", DOWN, NOT_HEARD].map(|state| {
+    let states = [IN_SERVICE, "draining", DOWN, NOT_REPORTING].map(|state| {
         ([("state", state)], all().filter(|machine| machine.service() == state).count())
     });
-    out.each("nodes", "Machines by service state.", states);
+    out.write_series("nodes", "Machines by service state.", states);
     // Only known verdict codes become labels, so that no client can create new time series.
-    let codes = Word::ALL.iter().map(|word| word.code()).chain([NOT_HEARD, UNKNOWN]);
+    let codes =
+        VerdictCode::ALL.iter().map(|word| word.code()).chain([NOT_REPORTING, UNKNOWN_VERDICT]);
     let mut verdicts: BTreeMap<&str, usize> = codes.map(|code| (code, 0)).collect();
-    for (code, count) in fleet.verdicts() {
-        let code = if verdicts.contains_key(code) { code } else { UNKNOWN };
+    for (code, count) in fleet.verdict_counts() {
+        let code = if verdicts.contains_key(code) { code } else { UNKNOWN_VERDICT };
         *verdicts.entry(code).or_default() += count;
     }
-    out.each(
+    out.write_series(
         "nodes_by_verdict",
         "Machines by verdict.",
         verdicts.into_iter().map(|(code, count)| ([("code", code)], count)),
     );
-    let count =
-        |is: fn(&Report) -> bool| all().filter(|machine| machine.report().is_some_and(is)).count();
-    out.one(
+    let count = |is: fn(&NodeReport) -> bool| {
+        all().filter(|machine| machine.report().is_some_and(is)).count()
+    };
+    out.write_value(
         "nodes_reboot_required",
         "Machines with a pending reboot.",
         count(|report| !report.reboot.is_empty()),
     );
     let insecure = count(|report| report.staged.security > 0 || report.kept_back.security > 0);
-    out.one(
+    out.write_value(
         "nodes_security_pending",
         "Machines with security updates staged or kept back.",
         insecure,
@@ -183,10 +199,10 @@ fn machines(out: &mut Gauges, fleet: &Fleet) {
 }
 
 #[derive(Default)]
-struct Gauges(String);
+struct GaugeWriter(String);
 
-impl Gauges {
-    fn each<'a, const N: usize, V: Display>(
+impl GaugeWriter {
+    fn write_series<'a, const N: usize, V: Display>(
         &mut self,
         name: &str,
         help: &str,
@@ -203,16 +219,16 @@ impl Gauges {
         }
     }
 
-    fn one(&mut self, name: &str, help: &str, value: impl Display) {
-        self.each(name, help, [([], value)]);
+    fn write_value(&mut self, name: &str, help: &str, value: impl Display) {
+        self.write_series(name, help, [([], value)]);
     }
 
-    fn flag(&mut self, name: &str, help: &str, value: bool) {
-        self.one(name, help, u8::from(value));
+    fn write_flag(&mut self, name: &str, help: &str, value: bool) {
+        self.write_value(name, help, u8::from(value));
     }
 
-    fn time(&mut self, name: &str, help: &str, at: Option<Timestamp>) {
-        self.one(
+    fn write_timestamp(&mut self, name: &str, help: &str, at: Option<Timestamp>) {
+        self.write_value(
             &format!("{name}_timestamp_seconds"),
             &format!("{help}; 0 for none."),
             at.map_or(0, Timestamp::as_second),

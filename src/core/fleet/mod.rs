@@ -3,13 +3,13 @@
 //! and the locks.
 
 pub mod attention;
+pub mod balancer_list;
 pub mod describe;
 pub mod duplicates;
 pub mod forecast;
-pub mod listed;
 pub mod messages;
 pub mod metrics;
-pub mod missed;
+pub mod missing;
 pub(crate) mod outage;
 pub mod overview;
 pub mod record;

@@ -10,27 +10,27 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     duplicates,
-    record::{NodeRecord, Relayed, Report, shared},
+    record::{NodeRecord, NodeReport, RelayedRecord, shared},
 };
 use crate::{
-    lock::semaphore::{Holder, Views},
+    lock::semaphore::{GroupViews, Holder},
     text,
 };
 
 /// Replaces the verdict and service state of a machine that has stopped reporting, so that the
 /// machine does not appear healthy.
-pub const NOT_HEARD: &str = "not-heard";
+pub const NOT_REPORTING: &str = "not-heard";
 /// Replaces the verdict of an agent that is too old to publish one.
-pub const UNKNOWN: &str = "unknown";
+pub const UNKNOWN_VERDICT: &str = "unknown";
 
 /// A snapshot of all machines and lock groups in a lock store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Fleet {
     /// The machines, by node id. FleetLock clients without an agent appear only in `groups`.
-    pub machines: BTreeMap<String, Machine>,
+    pub machines: BTreeMap<String, FleetMachine>,
     /// The lock of each group.
-    pub groups: Views,
+    pub groups: GroupViews,
     /// Node ids of the machines that also need the slot of the `etcd-members` group, judging by
     /// their earlier cycles.
     pub members: BTreeSet<String>,
@@ -38,7 +38,7 @@ pub struct Fleet {
 
 /// One machine of a fleet; an entry of `rebootctl nodes --json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Machine {
+pub struct FleetMachine {
     /// The record that the machine last published.
     #[serde(flatten, with = "shared")]
     pub record: Arc<NodeRecord>,
@@ -67,7 +67,7 @@ impl Fleet {
 
     /// Returns how many machines have each verdict, the most common first.
     #[must_use]
-    pub fn verdicts(&self) -> Vec<(&str, usize)> {
+    pub fn verdict_counts(&self) -> Vec<(&str, usize)> {
         let mut counts = BTreeMap::new();
         for machine in self.machines.values() {
             *counts.entry(machine.verdict()).or_insert(0) += 1;
@@ -78,19 +78,20 @@ impl Fleet {
     }
 }
 
-impl Machine {
+impl FleetMachine {
     /// Creates the entry for a machine that is currently reporting.
     #[must_use]
-    pub fn heard(record: NodeRecord) -> Self {
+    pub fn reporting(record: NodeRecord) -> Self {
         Self { record: Arc::new(record), silent_secs: None }
     }
 
     /// Creates the entry for a hub's client. Such a client sends no heartbeat but reports after
     /// each update check, so it counts as not reporting once it has missed two checks.
     #[must_use]
-    pub fn relayed(relayed: &Relayed, now: Timestamp) -> Self {
-        let check = relayed.record.report.as_ref().map_or(0, |report| u64::from(report.pace.check));
-        let secs = u64::try_from(now.as_second() - relayed.heard.as_second()).ok();
+    pub fn from_relayed(relayed: &RelayedRecord, now: Timestamp) -> Self {
+        let check =
+            relayed.record.report.as_ref().map_or(0, |report| u64::from(report.timings.check));
+        let secs = u64::try_from(now.as_second() - relayed.received_at.as_second()).ok();
         Self {
             record: Arc::clone(&relayed.record),
             silent_secs: secs.filter(|secs| *secs > 2 * check + 60),
@@ -99,7 +100,7 @@ impl Machine {
 
     /// Returns the machine's update status, if it publishes one.
     #[must_use]
-    pub fn report(&self) -> Option<&Report> {
+    pub fn report(&self) -> Option<&NodeReport> {
         self.record.report.as_deref()
     }
 
@@ -107,16 +108,16 @@ impl Machine {
     #[must_use]
     pub fn verdict(&self) -> &str {
         if self.silent_secs.is_some() {
-            NOT_HEARD
+            NOT_REPORTING
         } else {
-            self.report().map_or(UNKNOWN, |report| &report.verdict)
+            self.report().map_or(UNKNOWN_VERDICT, |report| &report.verdict)
         }
     }
 
     /// Returns the machine's service state, or [`NOT_REPORTING`].
     #[must_use]
     pub fn service(&self) -> &str {
-        if self.silent_secs.is_some() { NOT_HEARD } else { &self.record.service }
+        if self.silent_secs.is_some() { NOT_REPORTING } else { &self.record.service }
     }
 
     /// Returns the machine's lock groups; empty if it does not publish them.
@@ -127,14 +128,16 @@ impl Machine {
 
     /// Returns the machine's status as one line of text.
     #[must_use]
-    pub fn sentence(&self) -> String {
-        let mut said = text::line(&self.record.text, usize::MAX);
-        if let Some(duplicate) = duplicates::sentence(&duplicates::names(&self.record)) {
-            said = format!("{said}; {duplicate}");
+    pub fn status_line(&self) -> String {
+        let mut status = text::truncated_line(&self.record.text, usize::MAX);
+        if let Some(duplicate) =
+            duplicates::duplicate_id_message(&duplicates::duplicate_names(&self.record))
+        {
+            status = format!("{status}; {duplicate}");
         }
         match self.silent_secs {
-            Some(secs) => format!("has not reported for {} min; last status: {said}", secs / 60),
-            None => said,
+            Some(secs) => format!("has not reported for {} min; last status: {status}", secs / 60),
+            None => status,
         }
     }
 }

@@ -26,24 +26,25 @@ pub struct NodeRecord {
     pub address: Option<String>,
     /// The machine's update status. Agents of version 0.1.0 publish none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub report: Option<Box<Report>>,
+    pub report: Option<Box<NodeReport>>,
 }
 
 /// The update status of a machine. All times are by the machine's own clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Report {
+pub struct NodeReport {
     /// The code of the machine's main verdict.
     pub verdict: String,
     /// The other verdicts from `rebootctl explain` that may block updates.
-    #[serde(rename = "also")] pub also: Vec<Verdict>,
+    #[serde(rename = "also")]
+    pub other_verdicts: Vec<Verdict>,
     /// The machine's lock groups.
     pub groups: Vec<String>,
-    pub versions: Versions,
+    pub versions: SoftwareVersions,
     /// Packages that are ready to install. An image counts as one.
-    pub staged: Count,
+    pub staged: PackageCount,
     /// Packages that have a newer version which will not be installed.
-    pub kept_back: Count,
+    pub kept_back: PackageCount,
     /// The reasons why a reboot is pending; empty if none is.
     pub reboot: Vec<String>,
     /// When the agent first reported.
@@ -54,18 +55,20 @@ pub struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_broken_since: Option<Timestamp>,
     /// The last cycle that changed the machine.
-    pub last_cycle: Option<Cycle>,
+    pub last_cycle: Option<FinishedCycle>,
     /// Whether the machine's schedule allows a cycle to begin now.
     pub window_open: bool,
     /// When the machine's schedule next allows a cycle to begin, if it does not now.
     pub next_opening: Option<Timestamp>,
     /// The update or reboot that the machine is waiting to perform.
-    #[serde(rename = "wanted")] pub wanted: Option<Wanted>,
+    #[serde(rename = "wanted")]
+    pub pending_work: Option<PendingWork>,
     /// The machine's typical cycle duration and configured intervals.
-    #[serde(rename = "pace")] pub pace: Pace,
+    #[serde(rename = "pace")]
+    pub timings: NodeTimings,
     /// The agent that wrote this record.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub writer: Option<Writer>,
+    pub writer: Option<RecordWriter>,
     /// The agents that recently wrote this record in other boots; filled in when the record is
     /// stored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -76,7 +79,7 @@ pub struct Report {
 /// detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Writer {
+pub struct RecordWriter {
     /// The random id of the agent's installation.
     pub installation: String,
     /// The boot id under which the agent wrote the record.
@@ -102,7 +105,7 @@ pub struct EarlierWriter {
 /// The software versions that a machine runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Versions {
+pub struct SoftwareVersions {
     /// The lockkeeper version.
     pub agent: String,
     /// The Linux distribution.
@@ -113,14 +116,14 @@ pub struct Versions {
 
 /// A number of packages, and how many of them are security updates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Count {
+pub struct PackageCount {
     /// The total number of packages.
     pub all: usize,
     /// The number of security updates, which `all` includes.
     pub security: usize,
 }
 
-impl std::fmt::Display for Count {
+impl std::fmt::Display for PackageCount {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.security {
             0 => write!(out, "{}", self.all),
@@ -131,11 +134,12 @@ impl std::fmt::Display for Count {
 
 /// Summary of a finished update cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cycle {
+pub struct FinishedCycle {
     /// When the cycle ended.
     pub at: Timestamp,
     /// The names of the updated packages, or the reason for the reboot.
-    #[serde(rename = "what")] pub what: String,
+    #[serde(rename = "what")]
+    pub subject: String,
     /// The update failed and was rolled back.
     pub rolled_back: bool,
 }
@@ -143,11 +147,12 @@ pub struct Cycle {
 /// An update or reboot that a machine is waiting to perform.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Wanted {
+pub struct PendingWork {
     /// Since when the machine has continuously had pending work.
     pub since: Timestamp,
     /// The names of the packages to update, or the reason for the reboot.
-    #[serde(rename = "what")] pub what: String,
+    #[serde(rename = "what")]
+    pub subject: String,
     /// Something other than the schedule and the lock keeps the work from starting.
     pub blocked: bool,
     /// For each upcoming maintenance window, the first and last second (Unix time) at which the
@@ -156,14 +161,15 @@ pub struct Wanted {
 }
 
 /// The opening (first and last Unix second) of a machine that may begin a cycle at any time.
-pub const ALWAYS: (i64, i64) = (0, 253_402_207_200);
+pub const ALWAYS_OPEN: (i64, i64) = (0, 253_402_207_200);
 
 /// A machine's typical cycle duration and configured intervals, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Pace {
+pub struct NodeTimings {
     /// The median time for which the machine held its lock slot in its recent cycles.
-    #[serde(rename = "took")] pub took: Option<u32>,
+    #[serde(rename = "took")]
+    pub median_cycle_secs: Option<u32>,
     /// The setting `lock.expected`: how long the machine expects to hold its lock slot.
     pub expected: u32,
     /// The setting `lock.settle`: how long the group waits after the machine releases its slot.
@@ -174,11 +180,12 @@ pub struct Pace {
 
 /// A node record that a hub stores on behalf of one of its clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Relayed {
+pub struct RelayedRecord {
     /// Node id.
     pub node: String,
     /// When the hub received the record, by its own clock.
-    #[serde(rename = "heard")] pub heard: Timestamp,
+    #[serde(rename = "heard")]
+    pub received_at: Timestamp,
     #[serde(with = "shared")]
     pub record: std::sync::Arc<NodeRecord>,
 }

@@ -4,11 +4,11 @@ use std::{cmp::Reverse, str::FromStr};
 
 use jiff::Timestamp;
 
-use super::overview::{Fleet, Machine};
+use super::overview::{Fleet, FleetMachine};
 
 /// A sort order for machines. Ties are sorted by host name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Sort {
+pub enum SortOrder {
     /// Sorts by host name; `web-2` comes before `web-10`.
     #[default]
     Name,
@@ -25,7 +25,7 @@ pub enum Sort {
     Waiting,
 }
 
-impl Sort {
+impl SortOrder {
     /// Each sort order with the name by which users select it.
     pub const ALL: [(&str, Self); 6] = [
         ("name", Self::Name),
@@ -39,36 +39,36 @@ impl Sort {
 
 /// The error for a name that is not a [`SortOrder`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("sort by one of: {}", Sort::ALL.map(|(name, _)| name).join(", "))]
-pub struct UnknownSort;
+#[error("sort by one of: {}", SortOrder::ALL.map(|(name, _)| name).join(", "))]
+pub struct UnknownSortOrder;
 
-impl FromStr for Sort {
-    type Err = UnknownSort;
+impl FromStr for SortOrder {
+    type Err = UnknownSortOrder;
 
-    fn from_str(word: &str) -> Result<Self, UnknownSort> {
+    fn from_str(word: &str) -> Result<Self, UnknownSortOrder> {
         let found = Self::ALL.into_iter().find_map(|(name, sort)| (name == word).then_some(sort));
-        found.ok_or(UnknownSort)
+        found.ok_or(UnknownSortOrder)
     }
 }
 
 /// A filter and sort order for the list of machines. An empty filter field matches all machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selection {
+pub struct MachineSelection {
     /// Matches machines with this verdict code.
     pub verdict: String,
     /// Matches machines in this lock group.
     pub group: String,
     /// Matches machines whose host name contains this text, ignoring case.
     pub name: String,
-    pub sort: Sort,
+    pub sort: SortOrder,
 }
 
-impl Selection {
+impl MachineSelection {
     /// Returns the matching machines with their node ids, sorted.
     #[must_use]
-    pub fn of<'a>(&self, fleet: &'a Fleet) -> Vec<(&'a String, &'a Machine)> {
+    pub fn select_machines<'a>(&self, fleet: &'a Fleet) -> Vec<(&'a String, &'a FleetMachine)> {
         let part = self.name.to_lowercase();
-        let matches = |machine: &Machine| {
+        let matches = |machine: &FleetMachine| {
             (self.verdict.is_empty() || machine.verdict() == self.verdict)
                 // An old agent does not publish its groups, so it may be in the requested one.
                 && (self.group.is_empty() || machine.report().is_none() || machine.groups().contains(&self.group))
@@ -76,18 +76,18 @@ impl Selection {
         };
         let mut found: Vec<_> =
             fleet.machines.iter().filter(|(_, machine)| matches(machine)).collect();
-        found.sort_by_cached_key(|&(_, machine)| natural(&machine.record.name));
+        found.sort_by_cached_key(|&(_, machine)| natural_sort_key(&machine.record.name));
         match self.sort {
-            Sort::Name => {}
-            Sort::Verdict => found.sort_by_key(|&(_, machine)| machine.verdict()),
-            Sort::Group => found.sort_by_key(|&(_, machine)| machine.groups()),
-            Sort::Staged => found.sort_by_key(|(_, machine)| {
+            SortOrder::Name => {}
+            SortOrder::Verdict => found.sort_by_key(|&(_, machine)| machine.verdict()),
+            SortOrder::Group => found.sort_by_key(|&(_, machine)| machine.groups()),
+            SortOrder::Staged => found.sort_by_key(|(_, machine)| {
                 Reverse(machine.report().map(|report| (report.staged.security, report.staged.all)))
             }),
-            Sort::Checked => found
+            SortOrder::Checked => found
                 .sort_by_key(|(_, machine)| machine.report().and_then(|report| report.last_check)),
-            Sort::Waiting => found.sort_by_key(|(_, machine)| {
-                let wanted = machine.report().and_then(|report| report.wanted.as_ref());
+            SortOrder::Waiting => found.sort_by_key(|(_, machine)| {
+                let wanted = machine.report().and_then(|report| report.pending_work.as_ref());
                 wanted.map_or(Timestamp::MAX, |wanted| wanted.since)
             }),
         }
@@ -96,7 +96,7 @@ impl Selection {
 }
 
 /// Returns a sort key that compares the first number in a name by its value.
-fn natural(name: &str) -> (&str, usize, &str) {
+fn natural_sort_key(name: &str) -> (&str, usize, &str) {
     let (stem, rest) = name.split_at(name.find(|c: char| c.is_ascii_digit()).unwrap_or(name.len()));
     (stem, rest.bytes().take_while(u8::is_ascii_digit).count(), rest)
 }

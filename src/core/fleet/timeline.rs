@@ -4,11 +4,11 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::record::Cycle;
+use super::record::FinishedCycle;
 use crate::{
     cycle::{
         gate,
-        job::{Ended, Job},
+        job::{CycleOutcome, Job},
         policy::Policy,
         state::State,
     },
@@ -18,7 +18,7 @@ use crate::{
 /// The newest schema version of [`Timeline`] that this build supports.
 pub const SCHEMA: u32 = 1;
 /// Number of recent cycles from which the median cycle duration is computed.
-const CYCLES: usize = 5;
+const MAX_RECORDED_CYCLES: usize = 5;
 
 /// An agent's timing history. No decision depends on it, so losing it is harmless.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ pub struct Timeline {
     schema: u32,
     pub(super) known_since: Option<Timestamp>,
     pub(super) wanted_since: Option<Timestamp>,
-    pub(super) last_cycle: Option<Cycle>,
+    pub(super) last_cycle: Option<FinishedCycle>,
     /// When the current cycle acquired its lock slot, and the cycle's subject.
     running: Option<(Timestamp, String)>,
     /// How long the recent cycles held their lock slot, in seconds.
@@ -36,37 +36,40 @@ pub struct Timeline {
 impl Timeline {
     /// Returns the timeline after the agent has reached `state`.
     #[must_use]
-    pub fn after(&self, state: &State, policy: &Policy, now: Timestamp) -> Self {
+    pub fn updated(&self, state: &State, policy: &Policy, now: Timestamp) -> Self {
         let mut next = Self { schema: SCHEMA, ..self.clone() };
         next.known_since.get_or_insert(now);
         // Ignore cycles that run an administrator's command: they say nothing about how long
         // updates take.
-        if let Some(job) = state.phase.held().filter(|job| job.caller().is_none()) {
-            next.running.get_or_insert_with(|| (now, subject(state, job)));
+        if let Some(job) = state.phase.job_holding_slot().filter(|job| job.caller().is_none()) {
+            next.running.get_or_insert_with(|| (now, job_subject(state, job)));
         } else if let Some((began, what)) = next.running.take()
-            && let Some(last) = state.last.as_ref().filter(|last| last.ended != Ended::GaveBack)
+            && let Some(last) =
+                state.last.as_ref().filter(|last| last.ended != CycleOutcome::Aborted)
         {
-            let rolled_back = last.ended == Ended::RolledBack;
-            next.last_cycle = Some(Cycle { at: now, what, rolled_back });
+            let rolled_back = last.ended == CycleOutcome::RolledBack;
+            next.last_cycle = Some(FinishedCycle { at: now, subject: what, rolled_back });
             if !rolled_back && last.accepted.is_none() {
                 next.took.extend(u32::try_from(now.as_second() - began.as_second()));
-                next.took.drain(..next.took.len().saturating_sub(CYCLES));
+                next.took.drain(..next.took.len().saturating_sub(MAX_RECORDED_CYCLES));
             }
         }
-        let waits = next.running.is_some()
-            || gate::wanted(state, policy).is_some()
+        let has_pending_work = next.running.is_some()
+            || gate::pending_job(state, policy).is_some()
             || state.refused.is_some();
         // No plan is staged while a newer one is being downloaded, but the work is still pending.
-        let fetches =
-            state.supply.offered.as_ref().is_some_and(|id| !state.denied.contains_key(id));
-        let goes_on = waits || (fetches && next.last_cycle == self.last_cycle);
-        next.wanted_since = self.wanted_since.filter(|_| goes_on).or(waits.then_some(now));
+        let is_downloading =
+            state.preparation.offered.as_ref().is_some_and(|id| !state.denied.contains_key(id));
+        let still_pending =
+            has_pending_work || (is_downloading && next.last_cycle == self.last_cycle);
+        next.wanted_since =
+            self.wanted_since.filter(|_| still_pending).or(has_pending_work.then_some(now));
         next
     }
 
     /// Returns the median time for which this machine holds its lock slot, in seconds.
     #[must_use]
-    pub fn took(&self) -> Option<u32> {
+    pub fn median_cycle_secs(&self) -> Option<u32> {
         median(self.took.clone())
     }
 }
@@ -78,10 +81,12 @@ pub(super) fn median(mut values: Vec<u32>) -> Option<u32> {
 }
 
 /// Describes `job` by the names of its packages, or by its reason if it has none.
-pub(super) fn subject(state: &State, job: &Job) -> String {
+pub(super) fn job_subject(state: &State, job: &Job) -> String {
     let plan = state.staged.as_ref().map(|staged| &staged.plan);
     match plan.filter(|plan| Some(&plan.id) == job.plan.as_ref() && !plan.packages.is_empty()) {
-        Some(plan) => text::some(plan.packages.iter().map(|package| package.name.as_str()), 8),
-        None => text::line(&job.reason, 200),
+        Some(plan) => {
+            text::abbreviated_list(plan.packages.iter().map(|package| package.name.as_str()), 8)
+        }
+        None => text::truncated_line(&job.reason, 200),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// The kind of an account file, which determines whether numeric ids can conflict in a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Table {
+pub enum AccountFileKind {
     /// `/etc/passwd`, `/etc/group`: the third field is a uid or gid.
     Numbered,
     /// `/etc/shadow`, `/etc/gshadow`, `/etc/subuid`, `/etc/subgid`: entries are matched by name
@@ -13,10 +13,10 @@ pub enum Table {
     Named,
 }
 
-impl Table {
+impl AccountFileKind {
     /// Returns the kind of the account file at `path`; `None` for any other file.
     #[must_use]
-    pub fn of(path: &str) -> Option<Self> {
+    pub fn from_path(path: &str) -> Option<Self> {
         match path {
             "/etc/passwd" | "/etc/group" => Some(Self::Numbered),
             "/etc/shadow" | "/etc/gshadow" | "/etc/subuid" | "/etc/subgid" => Some(Self::Named),
@@ -30,7 +30,7 @@ impl Table {
 pub enum AccountConflict {
     /// The same account has different ids on the machine and in the image.
     #[error("{name} has id {on_machine} on this machine but {in_image} in the image")]
-    OtherNumber {
+    DifferentId {
         name: String,
         /// The account's id on the machine.
         on_machine: String,
@@ -39,7 +39,7 @@ pub enum AccountConflict {
     },
     /// The same id belongs to different accounts on the machine and in the image.
     #[error("id {number} belongs to {on_machine} on this machine but to {in_image} in the image")]
-    SharedNumber {
+    SharedId {
         /// The user or group id.
         number: String,
         /// The account that has this id on the machine.
@@ -51,31 +51,31 @@ pub enum AccountConflict {
 
 /// Merges two account files: all of the machine's entries, followed by the accounts that exist only
 /// in the image.
-pub fn merge(table: Table, image: &str, machine: &str) -> Result<String, AccountConflict> {
+pub fn merge(kind: AccountFileKind, image: &str, machine: &str) -> Result<String, AccountConflict> {
     let lines = || machine.lines().filter(|line| !line.is_empty());
     let mut names = BTreeMap::new();
     let mut numbers = BTreeMap::new();
     for line in lines() {
-        names.insert(name(line), number(line));
-        numbers.insert(number(line), name(line));
+        names.insert(account_name(line), account_id(line));
+        numbers.insert(account_id(line), account_name(line));
     }
     let mut merged: Vec<&str> = lines().collect();
     for line in image.lines().filter(|line| !line.is_empty()) {
-        let (its, own) = (number(line), names.get(name(line)));
-        match (table, own) {
-            (Table::Numbered, Some(own)) if *own != its => {
-                return Err(AccountConflict::OtherNumber {
-                    name: name(line).to_owned(),
-                    on_machine: (*own).to_owned(),
-                    in_image: its.to_owned(),
+        let (image_id, machine_id) = (account_id(line), names.get(account_name(line)));
+        match (kind, machine_id) {
+            (AccountFileKind::Numbered, Some(machine_id)) if *machine_id != image_id => {
+                return Err(AccountConflict::DifferentId {
+                    name: account_name(line).to_owned(),
+                    on_machine: (*machine_id).to_owned(),
+                    in_image: image_id.to_owned(),
                 });
             }
             (_, Some(_)) => {}
-            (Table::Numbered, None) if numbers.contains_key(its) => {
-                return Err(AccountConflict::SharedNumber {
-                    number: its.to_owned(),
-                    on_machine: numbers[its].to_owned(),
-                    in_image: name(line).to_owned(),
+            (AccountFileKind::Numbered, None) if numbers.contains_key(image_id) => {
+                return Err(AccountConflict::SharedId {
+                    number: image_id.to_owned(),
+                    on_machine: numbers[image_id].to_owned(),
+                    in_image: account_name(line).to_owned(),
                 });
             }
             (_, None) => merged.push(line),
@@ -84,11 +84,11 @@ pub fn merge(table: Table, image: &str, machine: &str) -> Result<String, Account
     Ok(merged.join("\n") + "\n")
 }
 
-fn name(line: &str) -> &str {
+fn account_name(line: &str) -> &str {
     line.split(':').next().unwrap_or_default()
 }
 
-fn number(line: &str) -> &str {
+fn account_id(line: &str) -> &str {
     line.split(':').nth(2).unwrap_or_default()
 }
 
@@ -100,28 +100,31 @@ mod tests {
         "root:x:0:0:root:/root:/bin/bash\nadmin:x:1000:1000::/home/admin:/bin/sh\n";
 
     #[test]
-    fn the_machine_comes_first_and_what_only_the_image_has_is_kept() {
+    fn machine_accounts_win_and_image_only_accounts_are_added() {
         let image = "root:x:0:0:root:/root:/bin/sh\n_web:x:998:998::/:/bin/false\n";
-        let merged = merge(Table::Numbered, image, MACHINE).unwrap();
+        let merged = merge(AccountFileKind::Numbered, image, MACHINE).unwrap();
         assert_eq!(merged, format!("{MACHINE}_web:x:998:998::/:/bin/false\n"));
-        let shadow = merge(Table::Named, "root:*:1\n_web:!:1\n", "root:secret:2\n").unwrap();
+        let shadow =
+            merge(AccountFileKind::Named, "root:*:1\n_web:!:1\n", "root:secret:2\n").unwrap();
         assert_eq!(shadow, "root:secret:2\n_web:!:1\n");
     }
 
     #[test]
-    fn no_number_stands_for_two_accounts() {
-        let other =
-            merge(Table::Numbered, "_web:x:1000:1000::/:\n", MACHINE).unwrap_err().to_string();
+    fn conflicting_ids_are_rejected() {
+        let other = merge(AccountFileKind::Numbered, "_web:x:1000:1000::/:\n", MACHINE)
+            .unwrap_err()
+            .to_string();
         assert!(other.contains("admin") && other.contains("_web"), "{other}");
-        let moved =
-            merge(Table::Numbered, "admin:x:1001:1001::/:\n", MACHINE).unwrap_err().to_string();
+        let moved = merge(AccountFileKind::Numbered, "admin:x:1001:1001::/:\n", MACHINE)
+            .unwrap_err()
+            .to_string();
         assert!(moved.contains("1000") && moved.contains("1001"), "{moved}");
     }
 
     #[test]
-    fn tables_are_told_by_their_paths() {
-        assert_eq!(Table::of("/etc/group"), Some(Table::Numbered));
-        assert_eq!(Table::of("/etc/shadow"), Some(Table::Named));
-        assert_eq!(Table::of("/etc/hosts"), None);
+    fn account_files_are_recognized_by_path() {
+        assert_eq!(AccountFileKind::from_path("/etc/group"), Some(AccountFileKind::Numbered));
+        assert_eq!(AccountFileKind::from_path("/etc/shadow"), Some(AccountFileKind::Named));
+        assert_eq!(AccountFileKind::from_path("/etc/hosts"), None);
     }
 }

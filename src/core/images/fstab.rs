@@ -2,10 +2,10 @@
 //! boot loader's partition.
 
 /// Mount points at which the slots may have separate file systems; the initrd mounts them.
-pub const OF_SLOTS: [&str; 3] = ["/.slots", "/.slots/a", "/.slots/b"];
+pub const SLOT_MOUNT_POINTS: [&str; 3] = ["/.slots", "/.slots/a", "/.slots/b"];
 /// Mount points omitted from a slot's fstab: the root, and the EFI system partition, which a slot
 /// must not modify.
-const LEFT_OUT: [&str; 3] = ["/", "/boot/efi", "/efi"];
+const OMITTED_MOUNT_POINTS: [&str; 3] = ["/", "/boot/efi", "/efi"];
 
 /// Rewrites the machine's fstab for use inside an image slot.
 ///
@@ -14,28 +14,34 @@ const LEFT_OUT: [&str; 3] = ["/", "/boot/efi", "/efi"];
 /// mounted, and the EFI system partition. `/boot` remains part of the base system and is mounted
 /// below `base`.
 #[must_use]
-pub fn of_slot(table: &str, base: &str) -> String {
-    table
+pub fn rewrite_for_slot(fstab: &str, base: &str) -> String {
+    fstab
         .lines()
-        .filter_map(|line| of_line(line, base))
+        .filter_map(|line| rewrite_line(line, base))
         .flat_map(|line| [line, "\n".into()])
         .collect()
 }
 
 /// Returns whether `fstab` has an entry for `mount_point`.
 #[must_use]
-pub fn names(table: &str, folder: &str) -> bool {
-    table.lines().any(|line| {
+pub fn has_mount_point(fstab: &str, mount_point: &str) -> bool {
+    fstab.lines().any(|line| {
         let mut words = line.split_ascii_whitespace();
-        words.next().is_some_and(|first| !first.starts_with('#')) && words.next() == Some(folder)
+        words.next().is_some_and(|first| !first.starts_with('#'))
+            && words.next() == Some(mount_point)
     })
 }
 
-fn of_line(line: &str, base: &str) -> Option<String> {
+fn rewrite_line(line: &str, base: &str) -> Option<String> {
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
     match words[..] {
         [first, ..] if first.starts_with('#') => Some(line.to_owned()),
-        [_, place, ..] if LEFT_OUT.contains(&place) || OF_SLOTS.contains(&place) => None,
+        [_, mount_point, ..]
+            if OMITTED_MOUNT_POINTS.contains(&mount_point)
+                || SLOT_MOUNT_POINTS.contains(&mount_point) =>
+        {
+            None
+        }
         [device, "/boot", ref rest @ ..] => {
             Some([&[device, &*format!("{base}/boot")], rest].concat().join(" "))
         }
@@ -48,15 +54,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_and_boot_loader_are_not_those_of_the_slot() {
+    fn slot_fstab_omits_root_and_efi_and_relocates_boot() {
         let table = "# / was on /dev/sda1\nUUID=ab-cd / ext4 errors=remount-ro 0 1\n\
                      UUID=ab-ef\t/boot ext4 defaults 0 2\nUUID=01-23 /boot/efi vfat umask=0077 0 1\n\
                      UUID=12 /.slots ext4 defaults 0 2\n/dev/x/a\t/.slots/a ext4 defaults 0 2\n\
                      UUID=ef /home  ext4 defaults 0 2\n\n/swap none swap sw 0 0\n";
         let expected = "# / was on /dev/sda1\nUUID=ab-ef /run/own/boot ext4 defaults 0 2\n\
                         UUID=ef /home  ext4 defaults 0 2\n\n/swap none swap sw 0 0\n";
-        assert_eq!(of_slot(table, "/run/own"), expected);
-        assert!(names(table, "/.slots") && names(table, "/.slots/a"));
-        assert!(!names("# /.slots\n#x /.slots ext4\n", "/.slots"));
+        assert_eq!(rewrite_for_slot(table, "/run/own"), expected);
+        assert!(has_mount_point(table, "/.slots") && has_mount_point(table, "/.slots/a"));
+        assert!(!has_mount_point("# /.slots\n#x /.slots ext4\n", "/.slots"));
     }
 }

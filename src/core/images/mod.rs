@@ -16,27 +16,27 @@ use serde::{Deserialize, Serialize};
 use super::time::BootId;
 
 /// Prefix of the slots' boot loader entry ids; the slot name follows.
-const ENTRY: &str = "lockkeeper-slot-";
+const BOOT_ENTRY_PREFIX: &str = "lockkeeper-slot-";
 
 /// Identifies one of the two image slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Name {
+pub enum SlotName {
     A,
     B,
 }
 
-impl Name {
+impl SlotName {
     pub const ALL: [Self; 2] = [Self::A, Self::B];
 
     /// Parses a slot name (`a` or `b`).
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|name| name.word() == text)
+        Self::ALL.into_iter().find(|name| name.as_str() == text)
     }
 
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::A => "a",
             Self::B => "b",
@@ -45,29 +45,29 @@ impl Name {
 
     /// Returns the id of this slot's entry in the boot loader's menu.
     #[must_use]
-    pub fn entry(self) -> String {
-        format!("{ENTRY}{}", self.word())
+    pub fn boot_entry_id(self) -> String {
+        format!("{BOOT_ENTRY_PREFIX}{}", self.as_str())
     }
 
     /// Returns the slot that a boot loader entry id refers to. systemd-boot uses the entry's file
     /// name, including `.conf`, as the id.
     #[must_use]
-    pub fn of_entry(id: &str) -> Option<Self> {
+    pub fn from_boot_entry_id(id: &str) -> Option<Self> {
         let id = id.strip_suffix(".conf").unwrap_or(id);
-        Self::parse(id.strip_prefix(ENTRY)?)
+        Self::parse(id.strip_prefix(BOOT_ENTRY_PREFIX)?)
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for SlotName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
 /// How the machine boots into an image slot for a trial.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Starter {
+pub enum TrialBootMethod {
     /// Through a one-shot boot loader entry.
     #[default]
     BootLoader,
@@ -78,7 +78,7 @@ pub enum Starter {
 /// Describes the image staged in a slot (`slot.json`), as read back from disk at the end of
 /// staging.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct SlotRecord {
     /// Format version, currently 1.
     pub schema: u32,
     /// `IMAGE_VERSION` from the image's `os-release`, or else `VERSION_ID`; empty if it has
@@ -98,33 +98,33 @@ pub struct Record {
 
 /// The facts that are stored on disk about one image slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct SlotOnDisk {
     /// The staged image; `None` if staging into this slot has never completed.
-    pub record: Option<Record>,
+    pub record: Option<SlotRecord>,
     /// Whether the slot has been confirmed after a trial boot.
-    pub good: bool,
+    pub confirmed: bool,
     /// The boot during which the slot was armed for a trial; `None` if it never was.
-    pub tried: Option<BootId>,
+    pub armed_in_boot: Option<BootId>,
     /// The boot method that was in use when the slot was armed.
-    pub starter: Starter,
+    pub boot_method: TrialBootMethod,
     /// The initrd's log of the last trial boot, one event per line: `begun`, `entered`, `refused
     /// WHY`, `deadline SECONDS`.
-    pub trail: Vec<String>,
+    pub initrd_log: Vec<String>,
 }
 
 /// Which image slot is running, and which ones the boot loader is set to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Here {
+pub struct SlotBootState {
     /// The running slot; `None` for the base system.
-    pub running: Option<Name>,
+    pub running: Option<SlotName>,
     /// The slot selected for the next boot only.
-    pub once: Option<Name>,
+    pub one_shot: Option<SlotName>,
     /// The boot loader's default slot; `None` for the base system.
-    pub default: Option<Name>,
+    pub default: Option<SlotName>,
     /// The slot that the boot loader refused to start because its kernel or initrd was damaged or
     /// had no checksums. Cleared when that slot is staged or armed again.
-    pub damaged: Option<Name>,
-    pub boot: BootId,
+    pub damaged: Option<SlotName>,
+    pub boot_id: BootId,
 }
 
 /// Where an image slot is in its life cycle: staged, booted on trial, then confirmed or failed.
@@ -148,7 +148,7 @@ pub enum SlotState {
 impl SlotState {
     /// Returns the state's name as shown by `rebootctl slots`.
     #[must_use]
-    pub const fn word(&self) -> &'static str {
+    pub const fn name(&self) -> &'static str {
         match self {
             Self::Empty => "empty",
             Self::Staged => "staged",
@@ -171,82 +171,88 @@ impl SlotState {
 
 /// The status of both image slots, as shown by `rebootctl slots`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct ImageSlotsReport {
     /// The running slot; `None` for the base system.
-    pub running: Option<Name>,
+    pub running: Option<SlotName>,
     /// The boot loader's default slot; `None` for the base system.
-    pub default: Option<Name>,
+    pub default: Option<SlotName>,
     /// The slot that was offered to the update cycle and has not been tried yet.
     #[serde(default)]
-    pub offered: Option<Name>,
-    pub slots: Vec<Shown>,
+    pub offered: Option<SlotName>,
+    pub slots: Vec<ImageSlotStatus>,
 }
 
 /// One image slot in an [`ImageSlotsReport`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shown {
-    pub name: Name,
+pub struct ImageSlotStatus {
+    pub name: SlotName,
     #[serde(flatten)]
-    pub standing: SlotState,
+    pub state: SlotState,
     /// How many more times the slot may be booted without being confirmed.
     pub tries_left: u32,
     /// The staged image; `None` if the slot is empty.
-    pub record: Option<Record>,
+    pub record: Option<SlotRecord>,
 }
 
 /// Derives a slot's state from its files and the boot loader's settings.
 #[must_use]
-pub fn judge(name: Name, found: &Found, here: &Here) -> SlotState {
-    if found.record.is_none() {
+pub fn derive_slot_state(
+    name: SlotName,
+    on_disk: &SlotOnDisk,
+    boot_state: &SlotBootState,
+) -> SlotState {
+    if on_disk.record.is_none() {
         return SlotState::Empty;
     }
-    if here.running == Some(name) {
-        return if found.good { SlotState::Good } else { SlotState::Trying };
+    if boot_state.running == Some(name) {
+        return if on_disk.confirmed { SlotState::Good } else { SlotState::Trying };
     }
     // The initrd can refuse even a confirmed slot; it then makes the boot loader start another
     // system.
-    let refused = found.trail.last().is_some_and(|line| line.starts_with("refused "));
-    if found.good && refused {
-        return SlotState::Bad(failure(found));
+    let refused = on_disk.initrd_log.last().is_some_and(|line| line.starts_with("refused "));
+    if on_disk.confirmed && refused {
+        return SlotState::Bad(describe_trial_failure(on_disk));
     }
-    let unseen = found.good || found.trail.is_empty();
-    if here.damaged == Some(name) && found.tried.is_some() && unseen {
+    let no_unconfirmed_boot = on_disk.confirmed || on_disk.initrd_log.is_empty();
+    if boot_state.damaged == Some(name) && on_disk.armed_in_boot.is_some() && no_unconfirmed_boot {
         let why = "the boot loader found its kernel or its initrd damaged, and did not start it";
         return SlotState::Bad(why.to_owned());
     }
-    if found.good {
+    if on_disk.confirmed {
         return SlotState::Good;
     }
-    if here.once == Some(name) && found.trail.is_empty() {
+    if boot_state.one_shot == Some(name) && on_disk.initrd_log.is_empty() {
         return SlotState::Armed;
     }
-    match &found.tried {
+    match &on_disk.armed_in_boot {
         None => SlotState::Staged,
         // The trial was recorded, but arming was interrupted before the boot loader was configured.
-        Some(boot) if *boot == here.boot && found.trail.is_empty() => SlotState::Staged,
-        Some(_) => SlotState::Bad(failure(found)),
+        Some(boot) if *boot == boot_state.boot_id && on_disk.initrd_log.is_empty() => {
+            SlotState::Staged
+        }
+        Some(_) => SlotState::Bad(describe_trial_failure(on_disk)),
     }
 }
 
 /// Explains why a trial boot failed, based on the initrd's log.
-fn failure(found: &Found) -> String {
-    let trail = &found.trail;
-    let after = |word: &str| {
-        let mut lines = trail.iter().rev();
-        lines.find_map(|line| line.strip_prefix(word)?.strip_prefix(' '))
+fn describe_trial_failure(on_disk: &SlotOnDisk) -> String {
+    let log = &on_disk.initrd_log;
+    let last_argument_of = |event: &str| {
+        let mut lines = log.iter().rev();
+        lines.find_map(|line| line.strip_prefix(event)?.strip_prefix(' '))
     };
-    if let Some(why) = after("refused") {
+    if let Some(why) = last_argument_of("refused") {
         return format!("the initrd refused it: {why}");
     }
-    if let Some(secs) = after("deadline") {
+    if let Some(secs) = last_argument_of("deadline") {
         return format!("it was not confirmed within {secs} s, so the machine was reset");
     }
-    match trail.last().map(String::as_str) {
+    match log.last().map(String::as_str) {
         Some("entered") => "it booted, but the machine was reset before the slot was confirmed and before its deadline: a panic, \
             a power failure, or a reboot"
             .to_owned(),
         Some(_) => "the initrd started to set up the slot but did not finish".to_owned(),
-        None if found.starter == Starter::Kexec => {
+        None if on_disk.boot_method == TrialBootMethod::Kexec => {
             "it was not seen to start: the machine was not rebooted by kexec, or the slot's kernel or initrd failed to boot"
                 .to_owned()
         }
@@ -257,39 +263,41 @@ fn failure(found: &Found) -> String {
 
 /// An operation is not allowed in the current state of the image slots.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SlotRefusal {
-    #[error("neither slot is free: each is running, is the boot loader's default, or is armed for the next boot")]
+pub enum SlotStateError {
+    #[error(
+        "neither slot is free: each is running, is the boot loader's default, or is armed for the next boot"
+    )]
     NoneFree,
     /// The slot to be booted on trial is already running.
     #[error("slot {0} is already running")]
-    Running(Name),
+    Running(SlotName),
     /// The slot to be booted on trial is already the boot loader's default.
     #[error("the next boot starts slot {0} anyway: it is the default")]
-    Default(Name),
+    Default(SlotName),
     /// The slot to be booted on trial has no image.
     #[error("slot {0} is empty")]
-    Empty(Name),
+    Empty(SlotName),
     /// The slot's last trial boot failed.
     #[error("slot {name} was tried already and failed: {reason}; pass --again to try it anyway")]
     FailedBefore {
-        name: Name,
+        name: SlotName,
         /// Why the earlier trial boot failed.
         reason: String,
     },
     /// There is no slot to confirm, because the base system is running.
     #[error("the machine is running its own system, not an image slot")]
-    NoSlotRuns,
+    NoSlotRunning,
     /// A slot that would be removed is running.
     #[error("the machine is running slot {0}: run `rebootctl slots leave` and reboot first")]
-    StillRunning(Name),
+    StillRunning(SlotName),
     /// A slot that would be removed is the boot loader's default.
     #[error("the boot loader starts slot {0} by default: run `rebootctl slots leave` first")]
-    StillDefault(Name),
+    StillDefault(SlotName),
 }
 
 /// Whether an image that has failed may be tried again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retry {
+pub enum FailedImagePolicy {
     /// A failed image is refused.
     Refuse,
     /// A failed image is accepted, because the administrator passed `--again`.
@@ -298,52 +306,57 @@ pub enum Retry {
 
 /// Selects the slot for the next image, never one that is running or that the boot loader is set to
 /// start. Prefers an empty slot, then a bad one, then an untried one, then a good one.
-pub fn writable(standings: &[(Name, SlotState); 2], here: &Here) -> Result<Name, SlotRefusal> {
-    let in_use = |name: &Name| [here.running, here.default, here.once].contains(&Some(*name));
-    let rank = |standing: &SlotState| match standing {
+pub fn select_writable_slot(
+    states: &[(SlotName, SlotState); 2],
+    boot_state: &SlotBootState,
+) -> Result<SlotName, SlotStateError> {
+    let in_use = |name: &SlotName| {
+        [boot_state.running, boot_state.default, boot_state.one_shot].contains(&Some(*name))
+    };
+    let rank = |state: &SlotState| match state {
         SlotState::Empty => Some(0),
         SlotState::Bad(_) => Some(1),
         SlotState::Staged => Some(2),
         SlotState::Good => Some(3),
         SlotState::Armed | SlotState::Trying => None,
     };
-    let free = standings.iter().filter(|(name, _)| !in_use(name));
-    let ranked = free.filter_map(|(name, standing)| Some((rank(standing)?, *name)));
-    ranked.min().map(|(_, name)| name).ok_or(SlotRefusal::NoneFree)
+    let free = states.iter().filter(|(name, _)| !in_use(name));
+    let ranked = free.filter_map(|(name, state)| Some((rank(state)?, *name)));
+    ranked.min().map(|(_, name)| name).ok_or(SlotStateError::NoneFree)
 }
 
 /// Checks that a slot may be booted on trial.
-pub fn may_try(
-    name: Name,
-    standing: &SlotState,
-    here: &Here,
-    retry: Retry,
-) -> Result<(), SlotRefusal> {
-    if here.running == Some(name) {
-        return Err(SlotRefusal::Running(name));
+pub fn check_can_try(
+    name: SlotName,
+    state: &SlotState,
+    boot_state: &SlotBootState,
+    retry: FailedImagePolicy,
+) -> Result<(), SlotStateError> {
+    if boot_state.running == Some(name) {
+        return Err(SlotStateError::Running(name));
     }
-    if here.default == Some(name) {
-        return Err(SlotRefusal::Default(name));
+    if boot_state.default == Some(name) {
+        return Err(SlotStateError::Default(name));
     }
-    match standing {
-        SlotState::Empty => Err(SlotRefusal::Empty(name)),
-        SlotState::Bad(why) if retry == Retry::Refuse => {
-            Err(SlotRefusal::FailedBefore { name, reason: why.clone() })
+    match state {
+        SlotState::Empty => Err(SlotStateError::Empty(name)),
+        SlotState::Bad(why) if retry == FailedImagePolicy::Refuse => {
+            Err(SlotStateError::FailedBefore { name, reason: why.clone() })
         }
         _ => Ok(()),
     }
 }
 
 /// Returns the running slot, which is the only one that may be confirmed as the default.
-pub fn may_confirm(here: &Here) -> Result<Name, SlotRefusal> {
-    here.running.ok_or(SlotRefusal::NoSlotRuns)
+pub fn confirmable_slot(boot_state: &SlotBootState) -> Result<SlotName, SlotStateError> {
+    boot_state.running.ok_or(SlotStateError::NoSlotRunning)
 }
 
 /// Checks that the slots may be removed: neither is running or the boot loader's default.
-pub fn may_abandon(here: &Here) -> Result<(), SlotRefusal> {
-    match (here.running, here.default) {
-        (Some(name), _) => Err(SlotRefusal::StillRunning(name)),
-        (None, Some(name)) => Err(SlotRefusal::StillDefault(name)),
+pub fn check_can_abandon(boot_state: &SlotBootState) -> Result<(), SlotStateError> {
+    match (boot_state.running, boot_state.default) {
+        (Some(name), _) => Err(SlotStateError::StillRunning(name)),
+        (None, Some(name)) => Err(SlotStateError::StillDefault(name)),
         (None, None) => Ok(()),
     }
 }
@@ -356,13 +369,19 @@ mod tests {
         BootId(id.to_owned())
     }
 
-    fn own(id: &str) -> Here {
-        Here { running: None, once: None, default: None, damaged: None, boot: boot(id) }
+    fn in_base_system(id: &str) -> SlotBootState {
+        SlotBootState {
+            running: None,
+            one_shot: None,
+            default: None,
+            damaged: None,
+            boot_id: boot(id),
+        }
     }
 
-    fn staged() -> Found {
+    fn staged() -> SlotOnDisk {
         let text = String::new;
-        let record = Record {
+        let record = SlotRecord {
             schema: 1,
             version: text(),
             image: text(),
@@ -371,40 +390,56 @@ mod tests {
             kernel: text(),
             initrd: text(),
         };
-        Found { record: Some(record), ..Found::default() }
+        SlotOnDisk { record: Some(record), ..SlotOnDisk::default() }
     }
 
-    fn tried(trail: &[&str]) -> Found {
+    fn tried(trail: &[&str]) -> SlotOnDisk {
         let trail = trail.iter().map(|line| (*line).to_owned()).collect();
-        Found { tried: Some(boot("1")), trail, ..staged() }
+        SlotOnDisk { armed_in_boot: Some(boot("1")), initrd_log: trail, ..staged() }
     }
 
     #[test]
     fn a_slot_goes_from_staged_to_good_or_bad() {
-        let armed = Here { once: Some(Name::A), ..own("1") };
-        let in_it = Here { running: Some(Name::A), ..own("2") };
-        assert_eq!(judge(Name::A, &Found::default(), &own("1")), SlotState::Empty);
-        assert_eq!(judge(Name::A, &staged(), &own("1")), SlotState::Staged);
-        assert_eq!(judge(Name::A, &tried(&[]), &armed), SlotState::Armed);
-        let later = Here { boot: boot("2"), ..armed.clone() };
-        assert_eq!(judge(Name::A, &tried(&[]), &later), SlotState::Armed, "still armed after a power cut");
-        let kept = judge(Name::A, &tried(&["begun", "entered"]), &later);
+        let armed = SlotBootState { one_shot: Some(SlotName::A), ..in_base_system("1") };
+        let in_slot = SlotBootState { running: Some(SlotName::A), ..in_base_system("2") };
+        assert_eq!(
+            derive_slot_state(SlotName::A, &SlotOnDisk::default(), &in_base_system("1")),
+            SlotState::Empty
+        );
+        assert_eq!(
+            derive_slot_state(SlotName::A, &staged(), &in_base_system("1")),
+            SlotState::Staged
+        );
+        assert_eq!(derive_slot_state(SlotName::A, &tried(&[]), &armed), SlotState::Armed);
+        let later = SlotBootState { boot_id: boot("2"), ..armed.clone() };
+        assert_eq!(
+            derive_slot_state(SlotName::A, &tried(&[]), &later),
+            SlotState::Armed,
+            "still armed after a power cut"
+        );
+        let kept = derive_slot_state(SlotName::A, &tried(&["begun", "entered"]), &later);
         assert!(matches!(kept, SlotState::Bad(_)), "GRUB could not clear its one-shot entry");
-        assert_eq!(judge(Name::A, &tried(&["begun", "entered"]), &in_it), SlotState::Trying);
-        let good = Found { good: true, ..tried(&["begun", "entered"]) };
-        for here in [&in_it, &own("3"), &armed] {
-            assert_eq!(judge(Name::A, &good, here), SlotState::Good);
+        assert_eq!(
+            derive_slot_state(SlotName::A, &tried(&["begun", "entered"]), &in_slot),
+            SlotState::Trying
+        );
+        let good = SlotOnDisk { confirmed: true, ..tried(&["begun", "entered"]) };
+        for here in [&in_slot, &in_base_system("3"), &armed] {
+            assert_eq!(derive_slot_state(SlotName::A, &good, here), SlotState::Good);
         }
-        assert_eq!(judge(Name::A, &good, &own("1")).tries_left(), 0);
+        assert_eq!(derive_slot_state(SlotName::A, &good, &in_base_system("1")).tries_left(), 0);
     }
 
     #[test]
-    fn an_arming_that_was_cut_off_costs_no_try() {
-        assert_eq!(judge(Name::A, &tried(&[]), &own("1")), SlotState::Staged);
+    fn interrupted_arming_does_not_use_up_the_trial() {
+        assert_eq!(
+            derive_slot_state(SlotName::A, &tried(&[]), &in_base_system("1")),
+            SlotState::Staged
+        );
     }
 
     #[test]
-    fn a_try_that_nobody_confirmed_is_bad_in_the_next_boot_and_says_why() {
+    fn unconfirmed_trial_is_bad_after_the_next_boot_with_a_reason() {
         for (trail, part) in [
             (&[][..], "not seen to start"),
             (&["begun"], "did not finish"),
@@ -412,7 +447,9 @@ mod tests {
             (&["begun", "entered", "deadline 120"], "within 120 s"),
             (&["begun", "refused it has no /sbin/init"], "refused it: it has no /sbin/init"),
         ] {
-            let SlotState::Bad(why) = judge(Name::A, &tried(trail), &own("2")) else {
+            let SlotState::Bad(why) =
+                derive_slot_state(SlotName::A, &tried(trail), &in_base_system("2"))
+            else {
                 panic!("{trail:?}");
             };
             assert!(why.contains(part), "{why}");
@@ -420,73 +457,130 @@ mod tests {
     }
 
     #[test]
-    fn what_the_boot_loader_did_not_start_is_bad_by_its_word() {
-        let here = Here { damaged: Some(Name::A), ..own("2") };
-        let why = |found: &Found| match judge(Name::A, found, &here) {
+    fn slot_reported_damaged_by_the_boot_loader_is_bad() {
+        let here = SlotBootState { damaged: Some(SlotName::A), ..in_base_system("2") };
+        let why = |found: &SlotOnDisk| match derive_slot_state(SlotName::A, found, &here) {
             SlotState::Bad(why) => why,
             other => panic!("{other:?}"),
         };
         assert!(why(&tried(&[])).contains("damaged"));
         assert!(why(&tried(&["begun", "entered"])).contains("a panic"), "it was started after all");
-        let good = |trail| Found { good: true, ..tried(trail) };
+        let good = |trail| SlotOnDisk { confirmed: true, ..tried(trail) };
         assert!(why(&good(&["begun", "entered"])).contains("damaged"));
         let refused = good(&["begun", "entered", "begun", "refused x"]);
         assert!(why(&refused).contains("it: x"));
-        let forgotten = judge(Name::A, &refused, &own("2"));
-        assert!(matches!(forgotten, SlotState::Bad(_)), "stays bad after the default entry has changed");
-        assert_eq!(judge(Name::A, &staged(), &here), SlotState::Staged, "the damage report was for an earlier image");
-        let inside = Here { running: Some(Name::A), ..here };
-        assert_eq!(judge(Name::A, &good(&["begun", "entered"]), &inside), SlotState::Good);
-    }
-
-    #[test]
-    fn what_runs_or_is_started_is_never_written() {
-        let each = |a: SlotState, b: SlotState| [(Name::A, a), (Name::B, b)];
-        let bad = || SlotState::Bad(String::new());
-        let here = own("1");
-        assert_eq!(writable(&each(SlotState::Empty, SlotState::Empty), &here), Ok(Name::A));
-        assert_eq!(writable(&each(SlotState::Good, bad()), &here), Ok(Name::B));
-        assert_eq!(writable(&each(SlotState::Staged, SlotState::Good), &here), Ok(Name::A));
-        let by_default = Here { default: Some(Name::A), ..own("1") };
-        assert_eq!(writable(&each(SlotState::Empty, SlotState::Good), &by_default), Ok(Name::B));
-        let both = Here { running: Some(Name::B), ..by_default };
-        assert!(writable(&each(SlotState::Good, SlotState::Trying), &both).is_err());
-        let next = Here { once: Some(Name::B), ..own("1") };
-        assert_eq!(writable(&each(SlotState::Good, SlotState::Armed), &next), Ok(Name::A));
-    }
-
-    #[test]
-    fn what_may_be_tried_confirmed_and_abandoned() {
-        let bad = SlotState::Bad("a panic".to_owned());
-        assert!(may_try(Name::A, &SlotState::Empty, &own("1"), Retry::Allow).is_err());
-        assert!(may_try(Name::A, &SlotState::Staged, &own("1"), Retry::Refuse).is_ok());
+        let forgotten = derive_slot_state(SlotName::A, &refused, &in_base_system("2"));
         assert!(
-            may_try(Name::A, &bad, &own("1"), Retry::Refuse)
+            matches!(forgotten, SlotState::Bad(_)),
+            "stays bad after the default entry has changed"
+        );
+        assert_eq!(
+            derive_slot_state(SlotName::A, &staged(), &here),
+            SlotState::Staged,
+            "the damage report was for an earlier image"
+        );
+        let inside = SlotBootState { running: Some(SlotName::A), ..here };
+        assert_eq!(
+            derive_slot_state(SlotName::A, &good(&["begun", "entered"]), &inside),
+            SlotState::Good
+        );
+    }
+
+    #[test]
+    fn running_default_or_armed_slot_is_never_overwritten() {
+        let states = |a: SlotState, b: SlotState| [(SlotName::A, a), (SlotName::B, b)];
+        let bad = || SlotState::Bad(String::new());
+        let here = in_base_system("1");
+        assert_eq!(
+            select_writable_slot(&states(SlotState::Empty, SlotState::Empty), &here),
+            Ok(SlotName::A)
+        );
+        assert_eq!(select_writable_slot(&states(SlotState::Good, bad()), &here), Ok(SlotName::B));
+        assert_eq!(
+            select_writable_slot(&states(SlotState::Staged, SlotState::Good), &here),
+            Ok(SlotName::A)
+        );
+        let by_default = SlotBootState { default: Some(SlotName::A), ..in_base_system("1") };
+        assert_eq!(
+            select_writable_slot(&states(SlotState::Empty, SlotState::Good), &by_default),
+            Ok(SlotName::B)
+        );
+        let both = SlotBootState { running: Some(SlotName::B), ..by_default };
+        assert!(select_writable_slot(&states(SlotState::Good, SlotState::Trying), &both).is_err());
+        let next = SlotBootState { one_shot: Some(SlotName::B), ..in_base_system("1") };
+        assert_eq!(
+            select_writable_slot(&states(SlotState::Good, SlotState::Armed), &next),
+            Ok(SlotName::A)
+        );
+    }
+
+    #[test]
+    fn try_confirm_and_abandon_check_the_slot_state() {
+        let bad = SlotState::Bad("a panic".to_owned());
+        assert!(
+            check_can_try(
+                SlotName::A,
+                &SlotState::Empty,
+                &in_base_system("1"),
+                FailedImagePolicy::Allow
+            )
+            .is_err()
+        );
+        assert!(
+            check_can_try(
+                SlotName::A,
+                &SlotState::Staged,
+                &in_base_system("1"),
+                FailedImagePolicy::Refuse
+            )
+            .is_ok()
+        );
+        assert!(
+            check_can_try(SlotName::A, &bad, &in_base_system("1"), FailedImagePolicy::Refuse)
                 .unwrap_err()
                 .to_string()
                 .contains("a panic")
         );
-        assert!(may_try(Name::A, &bad, &own("1"), Retry::Allow).is_ok());
-        let inside = Here { running: Some(Name::A), ..own("1") };
-        assert!(may_try(Name::A, &SlotState::Good, &inside, Retry::Allow).is_err());
-        let by_default = Here { default: Some(Name::A), ..own("1") };
+        assert!(
+            check_can_try(SlotName::A, &bad, &in_base_system("1"), FailedImagePolicy::Allow)
+                .is_ok()
+        );
+        let inside = SlotBootState { running: Some(SlotName::A), ..in_base_system("1") };
+        assert!(
+            check_can_try(SlotName::A, &SlotState::Good, &inside, FailedImagePolicy::Allow)
+                .is_err()
+        );
+        let by_default = SlotBootState { default: Some(SlotName::A), ..in_base_system("1") };
         let why =
-            may_try(Name::A, &SlotState::Good, &by_default, Retry::Allow).unwrap_err().to_string();
+            check_can_try(SlotName::A, &SlotState::Good, &by_default, FailedImagePolicy::Allow)
+                .unwrap_err()
+                .to_string();
         assert!(why.contains("it is the default"), "{why}");
-        assert!(may_try(Name::A, &SlotState::Good, &own("1"), Retry::Refuse).is_ok());
-        assert_eq!(may_confirm(&inside), Ok(Name::A));
-        assert!(may_confirm(&own("1")).is_err());
-        assert!(may_abandon(&inside).is_err());
-        assert!(may_abandon(&Here { default: Some(Name::B), ..own("1") }).is_err());
-        assert!(may_abandon(&own("1")).is_ok());
+        assert!(
+            check_can_try(
+                SlotName::A,
+                &SlotState::Good,
+                &in_base_system("1"),
+                FailedImagePolicy::Refuse
+            )
+            .is_ok()
+        );
+        assert_eq!(confirmable_slot(&inside), Ok(SlotName::A));
+        assert!(confirmable_slot(&in_base_system("1")).is_err());
+        assert!(check_can_abandon(&inside).is_err());
+        assert!(
+            check_can_abandon(&SlotBootState { default: Some(SlotName::B), ..in_base_system("1") })
+                .is_err()
+        );
+        assert!(check_can_abandon(&in_base_system("1")).is_ok());
     }
 
     #[test]
-    fn entries_are_named_after_their_slots() {
-        for name in Name::ALL {
-            assert_eq!(Name::of_entry(&name.entry()), Some(name));
+    fn boot_entry_ids_map_back_to_their_slots() {
+        for name in SlotName::ALL {
+            assert_eq!(SlotName::from_boot_entry_id(&name.boot_entry_id()), Some(name));
         }
-        assert_eq!(Name::of_entry("lockkeeper-slot-c"), None);
-        assert_eq!(Name::of_entry("gnulinux-simple"), None);
+        assert_eq!(SlotName::from_boot_entry_id("lockkeeper-slot-c"), None);
+        assert_eq!(SlotName::from_boot_entry_id("gnulinux-simple"), None);
     }
 }

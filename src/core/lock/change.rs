@@ -5,14 +5,14 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    halts::lifted_by,
-    history::{Entry, What},
-    semaphore::{Halt, Holder, Refusal, Slots},
+    halts::halts_lifted_by_resume,
+    history::{HistoryAction, HistoryEntry},
+    semaphore::{GroupSemaphore, Halt, Holder, SemaphoreRefusal},
 };
 
 /// An administrative change to a group's semaphore, with its author and reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct SemaphoreChange {
     pub op: AdminOp,
     /// The author of the change: a host name, or an administrator on a host.
     pub by: String,
@@ -49,24 +49,28 @@ pub enum AdminOp {
     },
 }
 
-impl Change {
+impl SemaphoreChange {
     /// Returns the semaphore with this change applied, or an error if the semaphore's rules forbid
     /// the change.
-    pub fn apply(&self, slots: &Slots) -> Result<Slots, Refusal> {
+    pub fn apply(&self, slots: &GroupSemaphore) -> Result<GroupSemaphore, SemaphoreRefusal> {
         self.reapply(slots, slots)
     }
 
     /// Like [`Self::apply`], for a retried write. A `resume` selects its halts in `first`, the
     /// semaphore that the first attempt read: that attempt may have succeeded, and the retry must
     /// not lift the next halt.
-    pub fn reapply(&self, first: &Slots, slots: &Slots) -> Result<Slots, Refusal> {
+    pub fn reapply(
+        &self,
+        first: &GroupSemaphore,
+        slots: &GroupSemaphore,
+    ) -> Result<GroupSemaphore, SemaphoreRefusal> {
         match &self.op {
             AdminOp::SetMax(max) => slots.with_max(*max),
             AdminOp::Lock(holder) => slots.admit(holder, 0),
-            AdminOp::Unlock(node) => Ok(slots.without(node)),
-            AdminOp::Halt { halt, .. } => Ok(slots.halted(halt.clone())),
+            AdminOp::Unlock(node) => Ok(slots.without_holder(node)),
+            AdminOp::Halt { halt, .. } => Ok(slots.with_halt(halt.clone())),
             AdminOp::Resume => {
-                let lifted = lifted_by(&self.by, first.halts());
+                let lifted = halts_lifted_by_resume(&self.by, first.halts());
                 Ok(slots.retain_halts(|halt| !lifted.contains(&halt)))
             }
             AdminOp::EndHalt(ended) => Ok(slots.retain_halts(|halt| halt != ended)),
@@ -76,7 +80,7 @@ impl Change {
 
     /// Returns the time limit, in seconds, of the halt that this change creates, if any.
     #[must_use]
-    pub fn halts_for(&self) -> Option<u64> {
+    pub fn halt_duration_secs(&self) -> Option<u64> {
         match &self.op {
             AdminOp::Halt { for_secs, .. } => *for_secs,
             AdminOp::SetMax(_)
@@ -90,20 +94,31 @@ impl Change {
 
     /// Builds the history entry for this change. `before` is the semaphore before the change.
     #[must_use]
-    pub fn entry(&self, before: &Slots, at: Timestamp) -> Entry {
-        let held = |node: &str| before.holder(node).map(|h| h.name.clone()).unwrap_or_default();
-        let (what, node, name) = match &self.op {
+    pub fn history_entry(&self, before: &GroupSemaphore, at: Timestamp) -> HistoryEntry {
+        let holder_name =
+            |node: &str| before.holder(node).map(|h| h.name.clone()).unwrap_or_default();
+        let (action, node, name) = match &self.op {
             AdminOp::SetMax(max) => {
-                (What::MaxSet, String::new(), format!("{} -> {max}", before.max))
+                (HistoryAction::MaxSet, String::new(), format!("{} -> {max}", before.max))
             }
-            AdminOp::Lock(holder) => (What::LockedByHand, holder.node.clone(), holder.name.clone()),
-            AdminOp::Unlock(node) => (What::UnlockedByForce, node.clone(), held(node)),
-            AdminOp::Halt { .. } => (What::Halted, String::new(), String::new()),
+            AdminOp::Lock(holder) => {
+                (HistoryAction::LockedByHand, holder.node.clone(), holder.name.clone())
+            }
+            AdminOp::Unlock(node) => {
+                (HistoryAction::UnlockedByForce, node.clone(), holder_name(node))
+            }
+            AdminOp::Halt { .. } => (HistoryAction::Halted, String::new(), String::new()),
             AdminOp::Resume | AdminOp::EndHalt(_) => {
                 let halted = self.apply(before).is_ok_and(|after| after.halt.is_some());
-                (What::Resumed, String::new(), if halted { "still halted" } else { "" }.to_owned())
+                (
+                    HistoryAction::Resumed,
+                    String::new(),
+                    if halted { "still halted" } else { "" }.to_owned(),
+                )
             }
-            AdminOp::MarkOverdue { node, .. } => (What::Overdue, node.clone(), held(node)),
+            AdminOp::MarkOverdue { node, .. } => {
+                (HistoryAction::Overdue, node.clone(), holder_name(node))
+            }
         };
         let release = match &self.op {
             AdminOp::Halt { halt, .. } => halt.release.clone(),
@@ -115,6 +130,6 @@ impl Change {
             | AdminOp::MarkOverdue { .. } => None,
         };
         let (by, reason) = (self.by.clone(), self.reason.clone());
-        Entry { at, what, node, name, by, reason, release }
+        HistoryEntry { at, action, node, name, by, reason, release }
     }
 }

@@ -6,8 +6,8 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use super::semaphore::{Halt, Slots, Views};
-use crate::time::Mono;
+use super::semaphore::{GroupSemaphore, GroupViews, Halt};
+use crate::time::MonotonicTime;
 
 impl Halt {
     /// Returns whether an administrator created this halt, rather than a machine whose update
@@ -30,7 +30,7 @@ impl Halt {
     }
 }
 
-impl Slots {
+impl GroupSemaphore {
     /// Returns all halts of the group: failures first, then administrators' halts without a time
     /// limit, then timed halts, latest expiry first.
     pub fn halts(&self) -> impl Iterator<Item = &Halt> {
@@ -40,7 +40,7 @@ impl Slots {
     /// Returns the semaphore with `halt` added. A repeated halt counts once, and can only extend
     /// the earlier one. A machine may correct the reason that it gave for a plan.
     #[must_use]
-    pub fn halted(&self, halt: Halt) -> Self {
+    pub fn with_halt(&self, halt: Halt) -> Self {
         let mut halts: Vec<Halt> = self.halts().cloned().collect();
         match halts.iter_mut().find(|earlier| earlier.is_repeated_by(&halt)) {
             Some(earlier) if halt.outlasts(earlier) => *earlier = halt,
@@ -61,8 +61,8 @@ impl Slots {
     /// Returns the semaphore without its timed halts if they have expired. `timed_halt_active` is
     /// true while the longest timed halt has not expired according to the lock store.
     #[must_use]
-    pub fn effective(&self, halt_lasts: bool) -> Self {
-        self.retain_halts(|halt| halt_lasts || halt.expires.is_none())
+    pub fn without_expired_halts(&self, timed_halt_active: bool) -> Self {
+        self.retain_halts(|halt| timed_halt_active || halt.expires.is_none())
     }
 
     fn with_halts(&self, halts: Vec<Halt>) -> Self {
@@ -76,7 +76,10 @@ impl Slots {
 /// A machine lifts only its own halts. Any other caller lifts one deliberate halt: its own newest, or else the
 /// newest of all. Failures are lifted only if there is no deliberate halt, so a script's `halt` and `resume`
 /// leave them in place.
-pub fn lifted_by<'a>(caller: &str, halts: impl Iterator<Item = &'a Halt>) -> Vec<&'a Halt> {
+pub fn halts_lifted_by_resume<'a>(
+    caller: &str,
+    halts: impl Iterator<Item = &'a Halt>,
+) -> Vec<&'a Halt> {
     let (mut deliberate, mut failures): (Vec<_>, Vec<_>) =
         halts.partition(|halt| halt.is_deliberate());
     if failures.iter().any(|halt| halt.by == caller) {
@@ -96,31 +99,31 @@ pub fn lifted_by<'a>(caller: &str, halts: impl Iterator<Item = &'a Halt>) -> Vec
 /// seen the same halt, as it does for [holders](super::overdue). An observer that has just started
 /// leaves the expiry to other observers and to the lease.
 #[derive(Clone, Debug, Default)]
-pub struct Halts(BTreeMap<String, Vec<(Halt, Mono)>>);
+pub struct HaltExpiryTracker(BTreeMap<String, Vec<(Halt, MonotonicTime)>>);
 
-impl Halts {
+impl HaltExpiryTracker {
     /// Records the current halts, and returns the expired ones with their group names.
-    pub fn look(&mut self, views: &Views, now: Mono) -> Vec<(String, Halt)> {
-        let mut over = Vec::new();
+    pub fn find_expired(&mut self, views: &GroupViews, now: MonotonicTime) -> Vec<(String, Halt)> {
+        let mut expired = Vec::new();
         for (group, view) in views {
             let known = self.0.entry(group.clone()).or_default();
             let earlier = std::mem::take(known);
-            for (halt, secs) in view.slots.halts().filter_map(lasting) {
+            for (halt, secs) in view.slots.halts().filter_map(with_duration_secs) {
                 let seen = earlier.iter().find(|(seen, _)| seen == halt);
                 let since = seen.map_or(now, |(_, since)| *since);
                 known.push((halt.clone(), since));
                 if now.since(since).as_secs() >= secs {
-                    over.push((group.clone(), halt.clone()));
+                    expired.push((group.clone(), halt.clone()));
                 }
             }
         }
-        over
+        expired
     }
 }
 
 /// Returns a timed halt with its duration in seconds, or `None` if it has no time limit. Start and
 /// expiry come from the same clock, so they can be subtracted.
-fn lasting(halt: &Halt) -> Option<(&Halt, u64)> {
+fn with_duration_secs(halt: &Halt) -> Option<(&Halt, u64)> {
     let secs = halt.expires?.as_second() - halt.since.as_second();
     Some((halt, u64::try_from(secs).ok().filter(|secs| *secs > 0)?))
 }
@@ -130,7 +133,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::lock::semaphore::SlotsView;
+    use crate::lock::semaphore::GroupView;
 
     fn halt(secs: Option<i64>) -> Halt {
         Halt {
@@ -142,10 +145,10 @@ mod tests {
         }
     }
 
-    fn over(halts: &mut Halts, halt: Option<Halt>, secs: u64) -> bool {
-        let slots = Slots { halt, ..Slots::default() };
-        let views = [("g".to_owned(), SlotsView { slots, ..SlotsView::default() })].into();
-        !halts.look(&views, Mono(secs * 1000)).is_empty()
+    fn has_expired(halts: &mut HaltExpiryTracker, halt: Option<Halt>, secs: u64) -> bool {
+        let slots = GroupSemaphore { halt, ..GroupSemaphore::default() };
+        let views = [("g".to_owned(), GroupView { slots, ..GroupView::default() })].into();
+        !halts.find_expired(&views, MonotonicTime(secs * 1000)).is_empty()
     }
 
     fn failure(by: &str, reason: &str) -> Halt {
@@ -154,36 +157,53 @@ mod tests {
 
     #[test]
     fn a_repeated_halt_counts_once_and_is_never_shortened() {
-        let timed = Slots::default().halted(halt(Some(60)));
-        assert_eq!(timed.halted(halt(Some(30))), timed);
+        let timed = GroupSemaphore::default().with_halt(halt(Some(60)));
+        assert_eq!(timed.with_halt(halt(Some(30))), timed);
         for longer in [halt(Some(90)), halt(None)] {
-            assert_eq!(timed.halted(longer.clone()), Slots::default().halted(longer));
+            assert_eq!(
+                timed.with_halt(longer.clone()),
+                GroupSemaphore::default().with_halt(longer)
+            );
         }
-        let failed = |reason| Slots::default().halted(failure("web-1", reason));
+        let failed = |reason| GroupSemaphore::default().with_halt(failure("web-1", reason));
         assert_eq!(
-            failed("bad release").halted(failure("web-1", "it was not")),
+            failed("bad release").with_halt(failure("web-1", "it was not")),
             failed("it was not")
         );
     }
 
     #[test]
-    fn an_observer_ends_a_halt_behind_a_failure() {
-        let slots = Slots::default().halted(halt(Some(60))).halted(failure("web-1", "bad release"));
-        let views = [("g".to_owned(), SlotsView { slots, ..SlotsView::default() })].into();
-        let mut observer = Halts::default();
-        assert_eq!(observer.look(&views, Mono(0)), []);
-        assert_eq!(observer.look(&views, Mono(60_000)), [("g".to_owned(), halt(Some(60)))]);
+    fn timed_halt_expires_while_a_failure_halt_remains() {
+        let slots = GroupSemaphore::default()
+            .with_halt(halt(Some(60)))
+            .with_halt(failure("web-1", "bad release"));
+        let views = [("g".to_owned(), GroupView { slots, ..GroupView::default() })].into();
+        let mut observer = HaltExpiryTracker::default();
+        assert_eq!(observer.find_expired(&views, MonotonicTime(0)), []);
+        assert_eq!(
+            observer.find_expired(&views, MonotonicTime(60_000)),
+            [("g".to_owned(), halt(Some(60)))]
+        );
     }
 
     #[test]
-    fn a_halt_is_over_after_its_time_by_the_observers_clock() {
-        let mut observer = Halts::default();
-        assert!(!over(&mut observer, Some(halt(Some(60))), 1000));
-        assert!(!over(&mut observer, Some(halt(Some(60))), 1059));
-        assert!(over(&mut observer, Some(halt(Some(60))), 1060));
-        assert!(!over(&mut Halts::default(), Some(halt(Some(60))), 1060), "a new observer waits");
-        assert!(!over(&mut observer, Some(halt(Some(90))), 1060), "a different halt is timed separately");
-        assert!(!over(&mut observer, Some(halt(None)), 1_000_000), "lasts until the group is resumed");
-        assert!(!over(&mut observer, None, 1_000_000));
+    fn timed_halt_expires_by_the_observers_clock() {
+        let mut observer = HaltExpiryTracker::default();
+        assert!(!has_expired(&mut observer, Some(halt(Some(60))), 1000));
+        assert!(!has_expired(&mut observer, Some(halt(Some(60))), 1059));
+        assert!(has_expired(&mut observer, Some(halt(Some(60))), 1060));
+        assert!(
+            !has_expired(&mut HaltExpiryTracker::default(), Some(halt(Some(60))), 1060),
+            "a new observer waits"
+        );
+        assert!(
+            !has_expired(&mut observer, Some(halt(Some(90))), 1060),
+            "a different halt is timed separately"
+        );
+        assert!(
+            !has_expired(&mut observer, Some(halt(None)), 1_000_000),
+            "lasts until the group is resumed"
+        );
+        assert!(!has_expired(&mut observer, None, 1_000_000));
     }
 }

@@ -7,10 +7,11 @@ use super::semaphore::Holder;
 
 /// One change in the history of a group's semaphore.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Entry {
+pub struct HistoryEntry {
     /// Time of the change, by its author's wall clock; for display only.
     pub at: Timestamp,
-    #[serde(rename = "what")] pub what: What,
+    #[serde(rename = "what")]
+    pub action: HistoryAction,
     /// Id of the affected node; empty if the change concerns the whole group.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
@@ -29,7 +30,7 @@ pub struct Entry {
 /// The kind of change that a history entry records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum What {
+pub enum HistoryAction {
     /// A node acquired a lock slot through the queue.
     Locked,
     /// A node released its lock slot.
@@ -47,10 +48,10 @@ pub enum What {
     Overdue,
 }
 
-impl What {
+impl HistoryAction {
     /// Returns the action's stable name, as it is serialized and displayed.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Locked => "locked",
             Self::Unlocked => "unlocked",
@@ -64,14 +65,14 @@ impl What {
     }
 }
 
-impl Entry {
+impl HistoryEntry {
     /// Creates the history entry for an action that `holder` performs itself, such as locking or
     /// unlocking.
     #[must_use]
-    pub fn own(what: What, holder: &Holder, at: Timestamp) -> Self {
+    pub fn from_holder(action: HistoryAction, holder: &Holder, at: Timestamp) -> Self {
         Self {
             at,
-            what,
+            action,
             node: holder.node.clone(),
             name: holder.name.clone(),
             by: holder.name.clone(),

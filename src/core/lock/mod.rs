@@ -4,9 +4,9 @@
 pub mod change;
 pub mod halts;
 pub mod history;
+pub mod node_lookup;
 pub mod overdue;
 pub mod quorum;
 mod quorum_error;
 pub mod semaphore;
 pub mod turn;
-pub mod whom;

@@ -4,36 +4,38 @@
 //! a machine that hosts an etcd member goes down only while all voting members are healthy, and
 //! counts as back in service only when they are healthy again.
 
-use super::quorum_error::Fault;
-pub use super::quorum_error::{Ailment, PlaceUnknown, QuorumPause, Unhealthy};
+use super::quorum_error::ClusterFault;
+pub use super::quorum_error::{
+    ClusterUnhealthy, MemberLocationUnknown, MemberProblem, QuorumPause,
+};
 use crate::workloads::health::Evidence;
 
 /// Maximum number of Raft log entries that a healthy voter may lag behind. etcd keeps this many for
 /// slow followers; a member that lags further needs a full snapshot first.
-const LAG: u64 = 5000;
+const MAX_RAFT_LAG: u64 = 5000;
 /// If etcd hides its member list and fewer endpoints than this are configured, the cluster probably
 /// has members that we do not know of.
-const FEW: usize = 3;
+const MIN_ENDPOINTS_WITHOUT_MEMBER_LIST: usize = 3;
 
 /// A snapshot of the etcd cluster that stores the lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cluster {
+pub struct EtcdCluster {
     /// All members in etcd's member list.
-    pub members: Vec<Member>,
+    pub members: Vec<EtcdMember>,
     /// The currently active etcd alarms.
-    pub alarms: Vec<Alarm>,
+    pub alarms: Vec<EtcdAlarm>,
     /// The configured etcd endpoints that were queried.
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<QueriedEndpoint>,
     /// A request that needs a quorum succeeded while this snapshot was taken.
-    pub confirmed: bool,
+    pub quorum_confirmed: bool,
     /// The error, if etcd refused to list its members. In that case only the members at the
     /// configured endpoints are known, and there may be others.
-    pub unlisted: Option<String>,
+    pub member_list_error: Option<String>,
 }
 
 /// One member of the etcd cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct EtcdMember {
     /// The etcd member id. `etcdctl` and our messages show it in hex.
     pub id: u64,
     /// The member's name; empty until the member has started for the first time.
@@ -44,50 +46,50 @@ pub struct Member {
     pub peer_urls: Vec<String>,
     /// The member is a Raft learner: it replicates the log but does not vote.
     pub learner: bool,
-    pub place: Place,
+    pub location: MemberLocation,
     /// The status that the member reported, or why it could not be queried.
-    pub answer: Result<Status, Unheard>,
+    pub status: Result<MemberStatus, MemberStatusError>,
 }
 
 /// Why the status of an etcd member could not be queried.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unheard {
-    pub why: String,
+pub struct MemberStatusError {
+    pub message: String,
     /// True if nothing responds at the member's address. If false, something else responded or the
     /// member could not be queried, so it may still be healthy.
-    pub silent: bool,
+    pub unresponsive: bool,
 }
 
-impl Unheard {
+impl MemberStatusError {
     /// Creates the error for an etcd member at whose address nothing responds.
     #[must_use]
-    pub fn silent(why: &str) -> Self {
-        Self { why: why.to_owned(), silent: true }
+    pub fn no_response(why: &str) -> Self {
+        Self { message: why.to_owned(), unresponsive: true }
     }
 
     /// Creates the error for an etcd member that could not be queried and may still be healthy.
     #[must_use]
-    pub fn unknown(why: &str) -> Self {
-        Self { why: why.to_owned(), silent: false }
+    pub fn inconclusive(why: &str) -> Self {
+        Self { message: why.to_owned(), unresponsive: false }
     }
 }
 
 /// Whether an etcd member runs on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
-    Here,
-    Elsewhere,
+pub enum MemberLocation {
+    Local,
+    Remote,
     /// The member's location cannot be determined; holds the reason.
     Unknown(String),
 }
 
 /// The status that an etcd member reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct MemberStatus {
     /// The etcd version, such as `3.5.16`; empty if we lack the permission to query it.
     pub version: String,
     /// The Raft leader as this member sees it.
-    pub leader: Leader,
+    pub leader: RaftLeader,
     /// Index of the last Raft log entry that the member knows to be committed; `None` if we lack
     /// the permission to query it.
     pub raft_index: Option<u64>,
@@ -104,7 +106,7 @@ pub struct Status {
 
 /// The Raft leader as one etcd member sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leader {
+pub enum RaftLeader {
     /// The member sees no leader.
     None,
     /// The leader's member id, which may be the reporting member's own.
@@ -115,113 +117,122 @@ pub enum Leader {
 
 /// An alarm that an etcd member has raised. It stays active until an administrator disarms it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Alarm {
+pub struct EtcdAlarm {
     /// Id of the etcd member that raised the alarm.
     pub member: u64,
     /// etcd's name for the alarm type, such as `NOSPACE` or `CORRUPT`.
-    pub word: String,
+    pub kind: String,
 }
 
 /// The result of querying one configured etcd endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct QueriedEndpoint {
     /// The endpoint's URL, as configured.
     pub url: String,
     /// Id of the etcd member that responded at this endpoint, or the error if none did.
-    pub answer: Result<u64, String>,
+    pub member_id: Result<u64, String>,
 }
 
 /// The result of moving etcd's leadership away from this machine before it goes down.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Aside {
+pub struct LeadershipHandover {
     /// Name of the new etcd leader, if leadership was handed over.
-    pub handed_to: Option<String>,
+    pub new_leader: Option<String>,
     /// A warning about how etcd is affected while this machine is down, if it is.
     pub warning: Option<String>,
 }
 
-impl Member {
+impl EtcdMember {
     /// Returns the member's name for messages, or its id if it has no name yet.
     #[must_use]
-    pub fn title(&self) -> String {
+    pub fn display_name(&self) -> String {
         if self.name.is_empty() { format!("{:x} (unnamed)", self.id) } else { self.name.clone() }
     }
 
     /// Returns whether the etcd member runs on this machine.
     #[must_use]
-    pub fn here(&self) -> bool {
-        self.place == Place::Here
+    pub fn is_local(&self) -> bool {
+        self.location == MemberLocation::Local
     }
 
     /// Returns why the etcd member is unhealthy, or `None` if it is healthy. `max_raft_index` is
     /// the highest Raft index in the cluster.
     #[must_use]
-    pub fn ailment(&self, newest: u64) -> Option<Ailment> {
-        match &self.answer {
-            Err(unheard) if self.name.is_empty() => Some(Ailment::NotStarted(unheard.why.clone())),
-            Err(unheard) => Some(Ailment::NoAnswer(unheard.why.clone())),
-            Ok(status) if status.leader == Leader::None => Some(Ailment::NoLeader),
-            Ok(status) if !status.errors.is_empty() => Some(Ailment::Errors(status.errors.clone())),
+    pub fn health_problem(&self, max_raft_index: u64) -> Option<MemberProblem> {
+        match &self.status {
+            Err(error) if self.name.is_empty() => {
+                Some(MemberProblem::NotStarted(error.message.clone()))
+            }
+            Err(error) => Some(MemberProblem::NoResponse(error.message.clone())),
+            Ok(status) if status.leader == RaftLeader::None => Some(MemberProblem::NoLeader),
+            Ok(status) if !status.errors.is_empty() => {
+                Some(MemberProblem::Errors(status.errors.clone()))
+            }
             Ok(status) => {
-                let behind = newest.saturating_sub(status.raft_index.unwrap_or(newest));
-                (behind > LAG).then_some(Ailment::Behind(behind))
+                let behind =
+                    max_raft_index.saturating_sub(status.raft_index.unwrap_or(max_raft_index));
+                (behind > MAX_RAFT_LAG).then_some(MemberProblem::Behind(behind))
             }
         }
     }
 }
 
-impl Cluster {
+impl EtcdCluster {
     /// Returns the voting members, that is, all except learners.
-    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+    pub fn voters(&self) -> impl Iterator<Item = &EtcdMember> {
         self.members.iter().filter(|member| !member.learner)
     }
 
     /// Returns the number of voting members that must agree on a write.
     #[must_use]
-    pub fn needed(&self) -> usize {
+    pub fn quorum_size(&self) -> usize {
         self.voters().count() / 2 + 1
     }
 
     /// Returns whether an etcd member is known to run on this machine.
     #[must_use]
-    pub fn member_here(&self) -> bool {
-        self.members.iter().any(Member::here)
+    pub fn has_known_local_member(&self) -> bool {
+        self.members.iter().any(EtcdMember::is_local)
     }
 
     /// Returns whether an etcd member runs on this machine, or an error if that cannot be
     /// determined.
-    pub fn carries_member(&self) -> Result<bool, PlaceUnknown> {
-        match self.place_unknown() {
-            Some(why) if !self.member_here() => Err(why),
-            _ => Ok(self.member_here()),
+    pub fn has_local_member(&self) -> Result<bool, MemberLocationUnknown> {
+        match self.find_unknown_location() {
+            Some(why) if !self.has_known_local_member() => Err(why),
+            _ => Ok(self.has_known_local_member()),
         }
     }
 
     #[must_use]
-    pub fn member(&self, id: u64) -> Option<&Member> {
+    pub fn member(&self, id: u64) -> Option<&EtcdMember> {
         self.members.iter().find(|member| member.id == id)
     }
 
     /// Returns the highest Raft index that any member reports.
     #[must_use]
-    pub fn newest(&self) -> u64 {
-        let known = self.members.iter().filter_map(|member| member.answer.as_ref().ok());
+    pub fn max_raft_index(&self) -> u64 {
+        let known = self.members.iter().filter_map(|member| member.status.as_ref().ok());
         known.filter_map(|status| status.raft_index).max().unwrap_or(0)
     }
 
     /// Returns each unhealthy voting member with its problem.
     #[must_use]
-    pub(crate) fn ill(&self) -> Vec<(&Member, Ailment)> {
-        let newest = self.newest();
-        self.voters().filter_map(|member| Some((member, member.ailment(newest)?))).collect()
+    pub(crate) fn unhealthy_voters(&self) -> Vec<(&EtcdMember, MemberProblem)> {
+        let max_raft_index = self.max_raft_index();
+        self.voters()
+            .filter_map(|member| Some((member, member.health_problem(max_raft_index)?)))
+            .collect()
     }
 
     /// Returns whether etcd can accept writes: a request that needs a quorum succeeded, or enough
     /// voters see a leader.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
-        let led = |member: &&Member| member.answer.as_ref().is_ok_and(|s| s.leader != Leader::None);
-        self.confirmed || self.voters().filter(led).count() >= self.needed()
+        let sees_leader = |member: &&EtcdMember| {
+            member.status.as_ref().is_ok_and(|s| s.leader != RaftLeader::None)
+        };
+        self.quorum_confirmed || self.voters().filter(sees_leader).count() >= self.quorum_size()
     }
 
     /// Returns whether etcd has certainly lost its quorum, as far as one machine can tell: the
@@ -230,30 +241,34 @@ impl Cluster {
     /// that still has one.
     #[must_use]
     pub fn has_lost_quorum(&self) -> bool {
-        let missed = |member: &Member| match &member.answer {
-            Ok(status) => status.leader == Leader::None,
-            Err(unheard) => unheard.silent || member.name.is_empty(),
+        let is_leaderless_or_down = |member: &EtcdMember| match &member.status {
+            Ok(status) => status.leader == RaftLeader::None,
+            Err(error) => error.unresponsive || member.name.is_empty(),
         };
-        let answering = self.voters().filter(|member| member.answer.is_ok()).count();
-        !self.confirmed && (1..self.needed()).contains(&answering) && self.voters().all(missed)
+        let answering = self.voters().filter(|member| member.status.is_ok()).count();
+        !self.quorum_confirmed
+            && (1..self.quorum_size()).contains(&answering)
+            && self.voters().all(is_leaderless_or_down)
     }
 
     /// Returns whether a member responds but hides its status from us, except that it sees a
     /// leader.
     #[must_use]
-    pub fn is_half_seen(&self) -> bool {
-        let little = |status: &Status| status.leader == Leader::Hidden;
-        self.members.iter().any(|member| member.answer.as_ref().is_ok_and(little))
+    pub fn has_restricted_status(&self) -> bool {
+        let is_restricted = |status: &MemberStatus| status.leader == RaftLeader::Hidden;
+        self.members.iter().any(|member| member.status.as_ref().is_ok_and(is_restricted))
     }
 
     /// Returns the member that most voters report as their leader.
     #[must_use]
-    pub fn leader(&self) -> Option<&Member> {
-        let said = |id: u64| {
-            let votes = self.voters().filter_map(|member| member.answer.as_ref().ok());
-            votes.filter(|status| status.leader == Leader::Member(id)).count()
+    pub fn leader(&self) -> Option<&EtcdMember> {
+        let votes_for = |id: u64| {
+            let votes = self.voters().filter_map(|member| member.status.as_ref().ok());
+            votes.filter(|status| status.leader == RaftLeader::Member(id)).count()
         };
-        self.voters().filter(|member| said(member.id) > 0).max_by_key(|member| said(member.id))
+        self.voters()
+            .filter(|member| votes_for(member.id) > 0)
+            .max_by_key(|member| votes_for(member.id))
     }
 
     /// Returns whether etcd would lose its quorum, or its last spare voter, if this machine went
@@ -264,14 +279,18 @@ impl Cluster {
     /// entirely on this machine, loses its quorum with every reboot. That is allowed, because the
     /// lock is durable and the quorum returns with the machine.
     #[must_use]
-    pub fn risk(&self) -> Evidence {
-        if let Err(error) = self.carries_member() {
+    pub fn quorum_risk(&self) -> Evidence {
+        if let Err(error) = self.has_local_member() {
             return Evidence::Unknown { why: error.to_string() };
         }
-        if !self.voters().any(Member::here) {
+        if !self.voters().any(EtcdMember::is_local) {
             return Evidence::No;
         }
-        if let Some(why) = self.unlisted.as_ref().filter(|_| self.voters().count() < FEW) {
+        if let Some(why) = self
+            .member_list_error
+            .as_ref()
+            .filter(|_| self.voters().count() < MIN_ENDPOINTS_WITHOUT_MEMBER_LIST)
+        {
             return Evidence::Unknown {
                 why: format!(
                     "an etcd member runs on this machine, and the health of the other members is unknown \
@@ -279,7 +298,7 @@ impl Cluster {
                 ),
             };
         }
-        let faults = self.faults().into_iter().chain(self.crowded());
+        let faults = self.faults().into_iter().chain(self.too_many_local_voters());
         let reasons: Vec<String> = faults.map(|fault| fault.to_string()).collect();
         if reasons.is_empty() { Evidence::No } else { Evidence::Yes { reasons } }
     }
@@ -287,63 +306,73 @@ impl Cluster {
     /// Returns a fault if so many voters run on this machine that it can never go down. Clusters of
     /// one or two voters, and clusters that run entirely on this machine, are exempt.
     #[must_use]
-    pub(crate) fn crowded(&self) -> Option<Fault> {
-        let (voters, left) = (self.voters().count(), self.voters().filter(|m| !m.here()).count());
-        (left < self.needed() && left > 0 && voters > 2).then(|| Fault::Crowded {
-            here: voters - left,
-            voters,
-            needed: self.needed(),
+    pub(crate) fn too_many_local_voters(&self) -> Option<ClusterFault> {
+        let (voters, remote) =
+            (self.voters().count(), self.voters().filter(|m| !m.is_local()).count());
+        (remote < self.quorum_size() && remote > 0 && voters > 2).then(|| {
+            ClusterFault::TooManyLocalVoters {
+                here: voters - remote,
+                voters,
+                needed: self.quorum_size(),
+            }
         })
     }
 
     /// Checks that etcd has no alarms and that all voters are healthy. A machine that hosts an etcd
     /// member is back in service only then; on any other machine the check always passes.
-    pub fn all_well(&self) -> Result<(), Unhealthy> {
-        if !self.member_here() {
+    pub fn check_health(&self) -> Result<(), ClusterUnhealthy> {
+        if !self.has_known_local_member() {
             return Ok(());
         }
         let faults = self.faults();
-        if faults.is_empty() { Ok(()) } else { Err(Unhealthy(faults)) }
+        if faults.is_empty() { Ok(()) } else { Err(ClusterUnhealthy(faults)) }
     }
 
     /// Returns a warning if etcd unavoidably loses its quorum while this machine is down.
     #[must_use]
-    pub fn pause(&self) -> Option<QuorumPause> {
-        let here = self.voters().filter(|member| member.here()).count();
+    pub fn quorum_pause(&self) -> Option<QuorumPause> {
+        let here = self.voters().filter(|member| member.is_local()).count();
         let voters = self.voters().count();
-        (here > 0 && voters - here < self.needed()).then_some(QuorumPause { here, voters })
+        (here > 0 && voters - here < self.quorum_size()).then_some(QuorumPause { here, voters })
     }
 
     /// Returns the local etcd leader and the member that should take over: the healthy remote voter
     /// with the highest Raft index. Returns `None` if the leader is not local or there is no
     /// candidate.
     #[must_use]
-    pub fn successor(&self) -> Option<(&Member, &Member)> {
-        let leader = self.leader().filter(|member| member.here())?;
-        let newest = self.newest();
-        let fit = |member: &&Member| !member.here() && member.ailment(newest).is_none();
-        let index = |member: &&Member| member.answer.as_ref().ok().and_then(|s| s.raft_index);
-        Some((leader, self.voters().filter(fit).max_by_key(index)?))
+    pub fn leadership_transfer(&self) -> Option<(&EtcdMember, &EtcdMember)> {
+        let leader = self.leader().filter(|member| member.is_local())?;
+        let max_raft_index = self.max_raft_index();
+        let is_candidate = |member: &&EtcdMember| {
+            !member.is_local() && member.health_problem(max_raft_index).is_none()
+        };
+        let index = |member: &&EtcdMember| member.status.as_ref().ok().and_then(|s| s.raft_index);
+        Some((leader, self.voters().filter(is_candidate).max_by_key(index)?))
     }
 
     /// Returns a fault for each active alarm and each unhealthy voter.
-    fn faults(&self) -> Vec<Fault> {
-        let ill = self.ill().into_iter();
-        let ill = ill.map(|(member, problem)| Fault::Ill { member: member.title(), problem });
-        self.alarms.iter().map(|alarm| self.alarmed(alarm)).chain(ill).collect()
+    fn faults(&self) -> Vec<ClusterFault> {
+        let unhealthy = self.unhealthy_voters().into_iter();
+        let unhealthy = unhealthy.map(|(member, problem)| ClusterFault::UnhealthyMember {
+            member: member.display_name(),
+            problem,
+        });
+        self.alarms.iter().map(|alarm| self.alarm_fault(alarm)).chain(unhealthy).collect()
     }
 
     /// Converts an etcd alarm into a fault that names the member which raised it.
-    pub(crate) fn alarmed(&self, alarm: &Alarm) -> Fault {
+    pub(crate) fn alarm_fault(&self, alarm: &EtcdAlarm) -> ClusterFault {
         let member = self.member(alarm.member);
-        let title = member.map_or_else(|| format!("{:x}", alarm.member), Member::title);
-        Fault::Alarm { member: title, alarm: alarm.word.clone() }
+        let title = member.map_or_else(|| format!("{:x}", alarm.member), EtcdMember::display_name);
+        ClusterFault::Alarm { member: title, alarm: alarm.kind.clone() }
     }
 
-    fn place_unknown(&self) -> Option<PlaceUnknown> {
-        self.members.iter().find_map(|member| match &member.place {
-            Place::Unknown(why) => Some(PlaceUnknown { member: member.title(), why: why.clone() }),
-            Place::Here | Place::Elsewhere => None,
+    fn find_unknown_location(&self) -> Option<MemberLocationUnknown> {
+        self.members.iter().find_map(|member| match &member.location {
+            MemberLocation::Unknown(why) => {
+                Some(MemberLocationUnknown { member: member.display_name(), why: why.clone() })
+            }
+            MemberLocation::Local | MemberLocation::Remote => None,
         })
     }
 }
@@ -352,121 +381,141 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    fn member(id: u64, place: Place) -> Member {
-        let status = Status {
+    fn member(id: u64, place: MemberLocation) -> EtcdMember {
+        let status = MemberStatus {
             version: "3.5.16".to_owned(),
-            leader: Leader::Member(1),
+            leader: RaftLeader::Member(1),
             raft_index: Some(100),
             db_size: 20_480,
             db_in_use: 16_384,
             db_quota: None,
             errors: Vec::new(),
         };
-        Member {
+        EtcdMember {
             id,
             name: format!("m{id}"),
             client_urls: vec![format!("http://192.0.2.{id}:2379")],
             peer_urls: vec![format!("http://192.0.2.{id}:2380")],
             learner: false,
-            place,
-            answer: Ok(status),
+            location: place,
+            status: Ok(status),
         }
     }
 
     /// Builds a cluster of `size` voters, of which the first `here` run on this machine. The first
     /// voter is the leader.
-    fn cluster(size: u64, here: u64) -> Cluster {
-        let place = |id| if id <= here { Place::Here } else { Place::Elsewhere };
+    fn cluster(size: u64, here: u64) -> EtcdCluster {
+        let place = |id| if id <= here { MemberLocation::Local } else { MemberLocation::Remote };
         let members = (1..=size).map(|id| member(id, place(id))).collect();
-        Cluster { members, ..Cluster::default() }
+        EtcdCluster { members, ..EtcdCluster::default() }
     }
 
-    fn with(mut cluster: Cluster, id: u64, change: impl Fn(&mut Member)) -> Cluster {
+    fn with_member(
+        mut cluster: EtcdCluster,
+        id: u64,
+        change: impl Fn(&mut EtcdMember),
+    ) -> EtcdCluster {
         change(cluster.members.iter_mut().find(|member| member.id == id).unwrap());
         cluster
     }
 
-    fn silent(cluster: Cluster, id: u64) -> Cluster {
-        with(cluster, id, |member| member.answer = Err(Unheard::silent("connection refused")))
+    fn with_unresponsive(cluster: EtcdCluster, id: u64) -> EtcdCluster {
+        with_member(cluster, id, |member| {
+            member.status = Err(MemberStatusError::no_response("connection refused"))
+        })
     }
 
-    fn learner(cluster: Cluster, id: u64) -> Cluster {
-        with(cluster, id, |member| member.learner = true)
+    fn with_learner(cluster: EtcdCluster, id: u64) -> EtcdCluster {
+        with_member(cluster, id, |member| member.learner = true)
     }
 
-    fn status(cluster: Cluster, id: u64, change: impl Fn(&mut Status)) -> Cluster {
-        with(cluster, id, |member| change(member.answer.as_mut().unwrap()))
+    fn with_status(
+        cluster: EtcdCluster,
+        id: u64,
+        change: impl Fn(&mut MemberStatus),
+    ) -> EtcdCluster {
+        with_member(cluster, id, |member| change(member.status.as_mut().unwrap()))
     }
 
-    fn reasons(cluster: &Cluster) -> Vec<String> {
-        match cluster.risk() {
+    fn risk_reasons(cluster: &EtcdCluster) -> Vec<String> {
+        match cluster.quorum_risk() {
             Evidence::Yes { reasons } => reasons,
             other => panic!("no reasons: {other:?}"),
         }
     }
 
     #[test]
-    fn a_machine_with_a_member_may_reboot_while_all_voters_are_well() {
+    fn machine_with_a_member_may_reboot_while_all_voters_are_healthy() {
         for size in 1..=7 {
-            assert_eq!(cluster(size, 1).risk(), Evidence::No, "{size} members");
+            assert_eq!(cluster(size, 1).quorum_risk(), Evidence::No, "{size} members");
         }
     }
 
     #[test]
-    fn one_other_voter_that_is_not_well_is_enough_to_refuse() {
+    fn one_unhealthy_remote_voter_blocks_the_reboot() {
         for size in 2..=7 {
-            let said = reasons(&silent(cluster(size, 1), 2));
-            assert_eq!(said, ["etcd member m2 is unhealthy (connection refused)"], "{size} members");
+            let messages = risk_reasons(&with_unresponsive(cluster(size, 1), 2));
+            assert_eq!(
+                messages,
+                ["etcd member m2 is unhealthy (connection refused)"],
+                "{size} members"
+            );
         }
     }
 
     #[test]
-    fn a_member_here_that_is_not_well_forbids_it_too() {
-        let said = reasons(&silent(cluster(3, 1), 1));
-        assert_eq!(said, ["etcd member m1 is unhealthy (connection refused)"]);
+    fn unhealthy_local_member_blocks_the_reboot() {
+        let messages = risk_reasons(&with_unresponsive(cluster(3, 1), 1));
+        assert_eq!(messages, ["etcd member m1 is unhealthy (connection refused)"]);
     }
 
     #[test]
-    fn a_machine_without_a_member_is_not_concerned() {
-        let ill = silent(silent(cluster(3, 0), 1), 2);
-        assert_eq!(ill.risk(), Evidence::No);
-        assert_eq!(ill.all_well(), Ok(()));
-        assert_eq!(ill.pause(), None);
-        assert!(!ill.member_here());
+    fn machine_without_a_member_ignores_etcd_health() {
+        let unhealthy = with_unresponsive(with_unresponsive(cluster(3, 0), 1), 2);
+        assert_eq!(unhealthy.quorum_risk(), Evidence::No);
+        assert_eq!(unhealthy.check_health(), Ok(()));
+        assert_eq!(unhealthy.quorum_pause(), None);
+        assert!(!unhealthy.has_known_local_member());
     }
 
     #[test]
-    fn learners_neither_count_nor_forbid() {
-        let ill_learner = learner(silent(cluster(4, 1), 4), 4);
-        assert_eq!(ill_learner.risk(), Evidence::No);
-        assert_eq!(ill_learner.all_well(), Ok(()));
-        assert_eq!(ill_learner.needed(), 2);
-        let only_a_learner_here = learner(silent(cluster(4, 1), 3), 1);
-        assert_eq!(only_a_learner_here.risk(), Evidence::No);
-        assert!(only_a_learner_here.all_well().is_err(), "but it waits for all voters");
+    fn learners_neither_count_for_quorum_nor_block_reboots() {
+        let unhealthy_learner = with_learner(with_unresponsive(cluster(4, 1), 4), 4);
+        assert_eq!(unhealthy_learner.quorum_risk(), Evidence::No);
+        assert_eq!(unhealthy_learner.check_health(), Ok(()));
+        assert_eq!(unhealthy_learner.quorum_size(), 2);
+        let only_a_learner_here = with_learner(with_unresponsive(cluster(4, 1), 3), 1);
+        assert_eq!(only_a_learner_here.quorum_risk(), Evidence::No);
+        assert!(only_a_learner_here.check_health().is_err(), "but it waits for all voters");
     }
 
     #[test]
-    fn a_place_that_cannot_be_told_is_not_taken_for_elsewhere() {
-        let lost = with(cluster(3, 0), 3, |m| m.place = Place::Unknown("unknown host".to_owned()));
+    fn member_with_unknown_location_is_not_assumed_remote() {
+        let lost = with_member(cluster(3, 0), 3, |m| {
+            m.location = MemberLocation::Unknown("unknown host".to_owned())
+        });
         assert_eq!(
-            lost.risk(),
-            Evidence::Unknown { why: "cannot determine where etcd member m3 runs: unknown host".to_owned() }
+            lost.quorum_risk(),
+            Evidence::Unknown {
+                why: "cannot determine where etcd member m3 runs: unknown host".to_owned()
+            }
         );
-        assert!(lost.carries_member().is_err());
-        let here = with(lost, 1, |m| m.place = Place::Here);
-        assert_eq!(here.carries_member(), Ok(true));
+        assert!(lost.has_local_member().is_err());
+        let here = with_member(lost, 1, |m| m.location = MemberLocation::Local);
+        assert_eq!(here.has_local_member(), Ok(true));
     }
 
     #[test]
-    fn most_voters_on_one_machine_are_refused_but_not_all_of_them() {
-        let said = reasons(&cluster(3, 2));
-        assert!(said[0].starts_with("2 of etcd's 3 voting members run on this machine: 1 would"));
-        assert_eq!(cluster(5, 2).risk(), Evidence::No);
-        assert_eq!(cluster(3, 3).risk(), Evidence::No);
+    fn local_majority_of_voters_blocks_the_reboot_unless_all_are_local() {
+        let messages = risk_reasons(&cluster(3, 2));
+        assert!(
+            messages[0].starts_with("2 of etcd's 3 voting members run on this machine: 1 would")
+        );
+        assert_eq!(cluster(5, 2).quorum_risk(), Evidence::No);
+        assert_eq!(cluster(3, 3).quorum_risk(), Evidence::No);
         assert!(
             cluster(3, 3)
-                .pause()
+                .quorum_pause()
                 .unwrap()
                 .to_string()
                 .contains("no quorum while this machine is down")
@@ -474,95 +523,107 @@ mod tests {
     }
 
     #[test]
-    fn every_ailment_has_its_words() {
-        let problems = |cluster: &Cluster| reasons(cluster).join("; ");
-        let leaderless = status(cluster(3, 1), 2, |s| s.leader = Leader::None);
+    fn every_member_problem_has_a_message() {
+        let problems = |cluster: &EtcdCluster| risk_reasons(cluster).join("; ");
+        let leaderless = with_status(cluster(3, 1), 2, |s| s.leader = RaftLeader::None);
         assert!(problems(&leaderless).contains("m2 is unhealthy (it sees no leader)"));
-        let behind = status(cluster(3, 1), 1, |s| s.raft_index = Some(5101));
+        let behind = with_status(cluster(3, 1), 1, |s| s.raft_index = Some(5101));
         assert!(problems(&behind).contains("m2 is unhealthy (it is 5001 entries behind)"));
-        let near = status(cluster(3, 1), 1, |s| s.raft_index = Some(5100));
-        assert_eq!(near.risk(), Evidence::No);
-        let sick = status(cluster(3, 1), 3, |s| s.errors = vec!["disk".to_owned()]);
+        let near = with_status(cluster(3, 1), 1, |s| s.raft_index = Some(5100));
+        assert_eq!(near.quorum_risk(), Evidence::No);
+        let sick = with_status(cluster(3, 1), 3, |s| s.errors = vec!["disk".to_owned()]);
         assert!(problems(&sick).contains("m3 is unhealthy (disk)"));
-        let new = with(silent(cluster(3, 1), 3), 3, |m| m.name = String::new());
+        let new = with_member(with_unresponsive(cluster(3, 1), 3), 3, |m| m.name = String::new());
         assert!(problems(&new).contains("3 (unnamed) is unhealthy (it has not started yet"));
-        let alarmed = Cluster {
-            alarms: vec![Alarm { member: 2, word: "NOSPACE".to_owned() }],
+        let alarmed = EtcdCluster {
+            alarms: vec![EtcdAlarm { member: 2, kind: "NOSPACE".to_owned() }],
             ..cluster(3, 1)
         };
-        assert_eq!(reasons(&alarmed), ["etcd member m2 has raised the alarm NOSPACE"]);
-        assert!(alarmed.all_well().is_err());
+        assert_eq!(risk_reasons(&alarmed), ["etcd member m2 has raised the alarm NOSPACE"]);
+        assert!(alarmed.check_health().is_err());
     }
 
     #[test]
-    fn the_slot_is_given_back_only_when_every_voter_is_well() {
-        assert_eq!(cluster(3, 1).all_well(), Ok(()));
+    fn health_check_passes_only_when_every_voter_is_healthy() {
+        assert_eq!(cluster(3, 1).check_health(), Ok(()));
         for id in 1..=3 {
-            let said = silent(cluster(3, 1), id).all_well().unwrap_err().to_string();
-            assert_eq!(said, format!("etcd member m{id} is unhealthy (connection refused)"));
+            let message =
+                with_unresponsive(cluster(3, 1), id).check_health().unwrap_err().to_string();
+            assert_eq!(message, format!("etcd member m{id} is unhealthy (connection refused)"));
         }
     }
 
     #[test]
-    fn one_and_two_members_are_warned_of_three_are_not() {
+    fn quorum_pause_is_reported_for_one_or_two_voters_but_not_three() {
         assert!(
             cluster(1, 1)
-                .pause()
+                .quorum_pause()
                 .unwrap()
                 .to_string()
                 .starts_with("etcd has 1 voting member(s), 1 of")
         );
-        assert!(cluster(2, 1).pause().is_some());
-        assert_eq!(cluster(3, 1).pause(), None);
-        assert_eq!(learner(cluster(3, 1), 1).pause(), None, "the quorum does not need a learner");
+        assert!(cluster(2, 1).quorum_pause().is_some());
+        assert_eq!(cluster(3, 1).quorum_pause(), None);
+        assert_eq!(
+            with_learner(cluster(3, 1), 1).quorum_pause(),
+            None,
+            "the quorum does not need a learner"
+        );
     }
 
     #[test]
-    fn leadership_goes_to_the_voter_elsewhere_that_is_well_and_furthest() {
-        let to = |cluster: &Cluster| cluster.successor().map(|(from, to)| (from.id, to.id));
-        assert_eq!(to(&status(cluster(3, 1), 2, |s| s.raft_index = Some(101))), Some((1, 2)));
-        assert_eq!(to(&status(cluster(3, 1), 3, |s| s.raft_index = Some(101))), Some((1, 3)));
-        assert_eq!(to(&silent(cluster(3, 1), 3)), Some((1, 2)));
-        assert_eq!(to(&silent(silent(cluster(3, 1), 3), 2)), None);
-        assert_eq!(to(&learner(learner(cluster(3, 1), 3), 2)), None);
+    fn leadership_goes_to_the_healthy_remote_voter_with_the_highest_raft_index() {
+        let to = |cluster: &EtcdCluster| {
+            cluster.leadership_transfer().map(|(from, to)| (from.id, to.id))
+        };
+        assert_eq!(to(&with_status(cluster(3, 1), 2, |s| s.raft_index = Some(101))), Some((1, 2)));
+        assert_eq!(to(&with_status(cluster(3, 1), 3, |s| s.raft_index = Some(101))), Some((1, 3)));
+        assert_eq!(to(&with_unresponsive(cluster(3, 1), 3)), Some((1, 2)));
+        assert_eq!(to(&with_unresponsive(with_unresponsive(cluster(3, 1), 3), 2)), None);
+        assert_eq!(to(&with_learner(with_learner(cluster(3, 1), 3), 2)), None);
         assert_eq!(to(&cluster(1, 1)), None);
         assert_eq!(to(&cluster(3, 0)), None, "the leader is elsewhere");
-        let follower_here = with(cluster(3, 0), 2, |m| m.place = Place::Here);
+        let follower_here = with_member(cluster(3, 0), 2, |m| m.location = MemberLocation::Local);
         assert_eq!(to(&follower_here), None);
     }
 
     #[test]
-    fn a_quorum_is_voters_that_see_a_leader() {
-        assert!(silent(cluster(3, 0), 1).has_quorum());
-        assert!(!silent(silent(cluster(3, 0), 1), 2).has_quorum());
-        let leaderless = status(status(cluster(3, 0), 2, |s| s.leader = Leader::None), 3, |s| {
-            s.leader = Leader::None;
-        });
+    fn quorum_needs_a_majority_of_voters_that_see_a_leader() {
+        assert!(with_unresponsive(cluster(3, 0), 1).has_quorum());
+        assert!(!with_unresponsive(with_unresponsive(cluster(3, 0), 1), 2).has_quorum());
+        let leaderless =
+            with_status(with_status(cluster(3, 0), 2, |s| s.leader = RaftLeader::None), 3, |s| {
+                s.leader = RaftLeader::None;
+            });
         assert!(!leaderless.has_quorum());
         assert_eq!(cluster(3, 0).leader().unwrap().id, 1);
     }
 
     #[test]
-    fn a_quorum_is_lost_only_where_survivors_see_no_leader_and_nobody_else_answers() {
-        let cut_off = |cluster, id| status(cluster, id, |s| s.leader = Leader::None);
-        let lost = silent(silent(cut_off(cluster(3, 0), 1), 2), 3);
+    fn quorum_is_lost_only_if_survivors_see_no_leader_and_the_rest_do_not_respond() {
+        let cut_off = |cluster, id| with_status(cluster, id, |s| s.leader = RaftLeader::None);
+        let lost = with_unresponsive(with_unresponsive(cut_off(cluster(3, 0), 1), 2), 3);
         assert!(lost.has_lost_quorum() && !lost.has_quorum());
-        let led = silent(silent(cluster(3, 0), 2), 3);
+        let led = with_unresponsive(with_unresponsive(cluster(3, 0), 2), 3);
         assert!(!led.has_lost_quorum(), "the responding member sees a leader");
-        let refused = with(lost.clone(), 3, |m| m.answer = Err(Unheard::unknown("no certificate")));
+        let refused = with_member(lost.clone(), 3, |m| {
+            m.status = Err(MemberStatusError::inconclusive("no certificate"))
+        });
         assert!(!refused.has_lost_quorum(), "a member that rejects our request is still running");
-        let confirmed = Cluster { confirmed: true, ..lost };
+        let confirmed = EtcdCluster { quorum_confirmed: true, ..lost };
         assert!(confirmed.has_quorum() && !confirmed.has_lost_quorum());
-        assert!(!silent(cut_off(cut_off(cluster(3, 0), 1), 2), 3).has_lost_quorum());
+        assert!(!with_unresponsive(cut_off(cut_off(cluster(3, 0), 1), 2), 3).has_lost_quorum());
     }
 
     #[test]
-    fn members_that_are_not_listed_are_not_taken_for_well() {
-        let unlisted = |size| Cluster { unlisted: Some("denied".to_owned()), ..cluster(size, 1) };
-        assert!(matches!(unlisted(1).risk(), Evidence::Unknown { .. }));
-        assert_eq!(unlisted(3).risk(), Evidence::No);
-        assert!(matches!(silent(unlisted(3), 2).risk(), Evidence::Yes { .. }));
-        let elsewhere = Cluster { unlisted: Some("denied".to_owned()), ..cluster(1, 0) };
-        assert_eq!(elsewhere.risk(), Evidence::No);
+    fn unlisted_members_are_not_assumed_healthy() {
+        let unlisted =
+            |size| EtcdCluster { member_list_error: Some("denied".to_owned()), ..cluster(size, 1) };
+        assert!(matches!(unlisted(1).quorum_risk(), Evidence::Unknown { .. }));
+        assert_eq!(unlisted(3).quorum_risk(), Evidence::No);
+        assert!(matches!(with_unresponsive(unlisted(3), 2).quorum_risk(), Evidence::Yes { .. }));
+        let elsewhere =
+            EtcdCluster { member_list_error: Some("denied".to_owned()), ..cluster(1, 0) };
+        assert_eq!(elsewhere.quorum_risk(), Evidence::No);
     }
 }

@@ -3,13 +3,13 @@
 
 /// Why an etcd member is unhealthy.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Ailment {
+pub enum MemberProblem {
     /// The member was added but has never started; holds the error of the status request.
     #[error("it has not started yet: {0}")]
     NotStarted(String),
     /// The member does not respond; holds the error of the status request.
     #[error("{0}")]
-    NoAnswer(String),
+    NoResponse(String),
     #[error("it sees no leader")]
     NoLeader,
     /// The member reports these errors about itself.
@@ -22,28 +22,28 @@ pub enum Ailment {
 
 /// A problem in the etcd cluster that keeps a machine with an etcd member from going down.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum ClusterFault {
     #[error("etcd member {member} has raised the alarm {alarm}")]
     Alarm { member: String, alarm: String },
     #[error("etcd member {member} is unhealthy ({problem})")]
-    Ill { member: String, problem: Ailment },
+    UnhealthyMember { member: String, problem: MemberProblem },
     #[error(
         "{here} of etcd's {voters} voting members run on this machine: {} would be left, \
          {needed} are needed; move one elsewhere",
         voters - here
     )]
-    Crowded { here: usize, voters: usize, needed: usize },
+    TooManyLocalVoters { here: usize, voters: usize, needed: usize },
 }
 
 /// The etcd cluster has active alarms or unhealthy voters.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", .0.iter().map(Fault::to_string).collect::<Vec<_>>().join("; "))]
-pub struct Unhealthy(pub(super) Vec<Fault>);
+#[error("{}", .0.iter().map(ClusterFault::to_string).collect::<Vec<_>>().join("; "))]
+pub struct ClusterUnhealthy(pub(super) Vec<ClusterFault>);
 
 /// It cannot be determined on which machine an etcd member runs.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot determine where etcd member {member} runs: {why}")]
-pub struct PlaceUnknown {
+pub struct MemberLocationUnknown {
     pub(super) member: String,
     /// The error from resolving the member's address.
     pub(super) why: String,

@@ -10,21 +10,21 @@ use serde::{Deserialize, Serialize};
 
 /// The lock group of all nodes that host an etcd member. It has one slot, which these nodes need in
 /// addition to the slots of their other groups.
-pub const MEMBERS_GROUP: &str = "etcd-members";
+pub const ETCD_MEMBERS_GROUP: &str = "etcd-members";
 
 /// Maximum number of lock groups per node. etcd allows 128 operations in one transaction, and
 /// reading a group takes up to seven.
-pub const MOST_GROUPS: usize = 8;
+pub const MAX_GROUPS_PER_NODE: usize = 8;
 
 /// Returns whether `text` is a valid lock group name: letters, digits, `.` and `-`.
 #[must_use]
 pub fn is_group_name(text: &str) -> bool {
-    let good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.' || byte == b'-';
-    !text.is_empty() && text.bytes().all(good)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.' || byte == b'-';
+    !text.is_empty() && text.bytes().all(is_allowed)
 }
 
 /// Snapshots of several lock groups, by group name.
-pub type Views = BTreeMap<String, SlotsView>;
+pub type GroupViews = BTreeMap<String, GroupView>;
 
 /// Schema version of the stored semaphore. A store rejects a newer version rather than drop fields
 /// that it does not know.
@@ -32,7 +32,7 @@ pub const SCHEMA: u32 = 1;
 
 /// The semaphore of one lock group, stored under `<prefix>/groups/<group>/slots`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Slots {
+pub struct GroupSemaphore {
     /// The version of the stored format; see [`SCHEMA`].
     pub schema: u32,
     /// How many nodes may be down at once; at least 1.
@@ -117,8 +117,8 @@ pub struct Ticket {
 
 /// A snapshot of one lock group: its semaphore and its queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct SlotsView {
-    pub slots: Slots,
+pub struct GroupView {
+    pub slots: GroupSemaphore,
     /// The waiting nodes, in queue order.
     pub queue: Vec<Ticket>,
     /// The group is in its settle time after an unlock, during which no node gets a slot.
@@ -127,7 +127,7 @@ pub struct SlotsView {
 
 /// Why the semaphore rejected a claim or a change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum SemaphoreRefusal {
     #[error("all {max} slot(s) are taken")]
     Full {
         /// The group's number of lock slots.
@@ -155,10 +155,10 @@ pub enum Refusal {
     },
     /// The requested number of lock slots is less than 1.
     #[error("max must be at least 1")]
-    BadMax,
+    InvalidMax,
 }
 
-impl Default for Slots {
+impl Default for GroupSemaphore {
     fn default() -> Self {
         Self { schema: SCHEMA, max: 1, holders: Vec::new(), halt: None, more_halts: Vec::new() }
     }
@@ -167,28 +167,31 @@ impl Default for Slots {
 impl Holder {
     /// Returns whether an administrator took this slot manually, so that no agent will release it.
     #[must_use]
-    pub fn by_hand(&self) -> bool {
+    pub fn is_manual(&self) -> bool {
         self.nonce.is_empty()
     }
 
     /// Returns the refusal for `claim`, a different claim under this holder's node id.
-    fn refuses(&self, claim: &Self) -> Refusal {
-        if self.by_hand() || claim.by_hand() {
-            return Refusal::AlreadyHeld { name: self.name.clone(), reason: self.reason.clone() };
+    fn conflict_with(&self, claim: &Self) -> SemaphoreRefusal {
+        if self.is_manual() || claim.is_manual() {
+            return SemaphoreRefusal::AlreadyHeld {
+                name: self.name.clone(),
+                reason: self.reason.clone(),
+            };
         }
-        Refusal::DuplicateNode { node: self.node.clone(), name: self.name.clone() }
+        SemaphoreRefusal::DuplicateNode { node: self.node.clone(), name: self.name.clone() }
     }
 }
 
-impl Slots {
+impl GroupSemaphore {
     /// Returns the number of free slots. It is 0 if `max` was lowered below the number of holders.
     #[must_use]
-    pub fn available(&self) -> u32 {
-        self.free(0)
+    pub fn available_slots(&self) -> u32 {
+        self.available_with_quarantine(0)
     }
 
     /// Returns the number of free slots, ignoring up to `quarantine` overdue holders.
-    fn free(&self, quarantine: u32) -> u32 {
+    fn available_with_quarantine(&self, quarantine: u32) -> u32 {
         let overdue = self.holders.iter().filter(|h| h.overdue).count();
         let counted = self.holders.len() - overdue.min(quarantine as usize);
         self.max.saturating_sub(u32::try_from(counted).unwrap_or(u32::MAX))
@@ -196,7 +199,7 @@ impl Slots {
 
     /// Returns whether the claim with this node id and nonce holds a slot.
     #[must_use]
-    pub fn held_by(&self, node: &str, nonce: &str) -> bool {
+    pub fn is_held_by(&self, node: &str, nonce: &str) -> bool {
         self.holder(node).is_some_and(|h| h.nonce == nonce)
     }
 
@@ -212,19 +215,19 @@ impl Slots {
     /// Idempotent: a claim that already holds a slot (same node, same nonce) leaves the semaphore
     /// unchanged, even if the group has been halted since. Two manual claims count as the same
     /// claim only if their reasons match.
-    pub fn admit(&self, claim: &Holder, quarantine: u32) -> Result<Self, Refusal> {
+    pub fn admit(&self, claim: &Holder, quarantine: u32) -> Result<Self, SemaphoreRefusal> {
         if let Some(held) = self.holder(&claim.node) {
             let same = held.nonce == claim.nonce;
-            if same && (!held.by_hand() || held.reason == claim.reason) {
+            if same && (!held.is_manual() || held.reason == claim.reason) {
                 return Ok(self.clone());
             }
-            return Err(held.refuses(claim));
+            return Err(held.conflict_with(claim));
         }
         if let Some(halt) = &self.halt {
-            return Err(Refusal::Halted(halt.clone()));
+            return Err(SemaphoreRefusal::Halted(halt.clone()));
         }
-        if self.free(quarantine) == 0 {
-            return Err(Refusal::Full { max: self.max });
+        if self.available_with_quarantine(quarantine) == 0 {
+            return Err(SemaphoreRefusal::Full { max: self.max });
         }
         let mut next = self.clone();
         next.holders.push(claim.clone());
@@ -234,7 +237,7 @@ impl Slots {
 
     /// Returns the semaphore with the slot of `node` released; unchanged if `node` holds none.
     #[must_use]
-    pub fn without(&self, node: &str) -> Self {
+    pub fn without_holder(&self, node: &str) -> Self {
         let mut next = self.clone();
         next.holders.retain(|h| h.node != node);
         next
@@ -242,9 +245,9 @@ impl Slots {
 
     /// Returns the semaphore with a new number of slots, or an error if `max` is 0. Current holders
     /// keep their slots even if they exceed the new limit.
-    pub fn with_max(&self, max: u32) -> Result<Self, Refusal> {
+    pub fn with_max(&self, max: u32) -> Result<Self, SemaphoreRefusal> {
         if max == 0 {
-            return Err(Refusal::BadMax);
+            return Err(SemaphoreRefusal::InvalidMax);
         }
         Ok(Self { max, ..self.clone() })
     }
@@ -263,7 +266,7 @@ impl Slots {
 impl Ticket {
     /// Creates the queue ticket for `claim`.
     #[must_use]
-    pub fn of(claim: &Holder) -> Self {
+    pub fn from_claim(claim: &Holder) -> Self {
         Self {
             node: claim.node.clone(),
             name: claim.name.clone(),
@@ -276,7 +279,7 @@ impl Ticket {
 
 /// Test fixtures, also used by the tests of other crates.
 #[cfg(any(test, feature = "testing"))]
-#[allow(missing_docs, clippy::pedantic, clippy::unwrap_used, reason = "only for tests")]
+#[allow(clippy::pedantic, clippy::unwrap_used, reason = "only for tests")]
 pub mod testing {
     use super::{Holder, Timestamp};
 
@@ -316,9 +319,9 @@ mod tests {
     }
 
     #[test]
-    fn a_second_reason_to_keep_a_machine_is_not_taken_for_the_first() {
+    fn second_manual_lock_with_a_different_reason_is_refused() {
         let by_hand = |reason: &str| Holder { reason: reason.into(), ..claim("a", "") };
-        let locked = Slots::default().admit(&by_hand("disk swap"), 0).unwrap();
+        let locked = GroupSemaphore::default().admit(&by_hand("disk swap"), 0).unwrap();
         assert_eq!(locked.admit(&by_hand("disk swap"), 0).unwrap(), locked);
         let refused = locked.admit(&by_hand("firmware"), 0).unwrap_err();
         assert_eq!(refused.to_string(), "host-a already has a slot: disk swap");
@@ -326,68 +329,81 @@ mod tests {
 
     #[test]
     fn a_claim_is_admitted_while_a_slot_is_free() {
-        let one = Slots::default().admit(&claim("a", "n"), 0).unwrap();
-        assert!(one.held_by("a", "n"));
-        assert_eq!(one.available(), 0);
-        assert_eq!(one.admit(&claim("b", "n"), 0), Err(Refusal::Full { max: 1 }));
+        let one = GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap();
+        assert!(one.is_held_by("a", "n"));
+        assert_eq!(one.available_slots(), 0);
+        assert_eq!(one.admit(&claim("b", "n"), 0), Err(SemaphoreRefusal::Full { max: 1 }));
     }
 
     #[test]
     fn admitting_twice_changes_nothing_even_after_a_halt() {
-        let held = Slots::default().admit(&claim("a", "n"), 0).unwrap().halted(halt("x"));
+        let held =
+            GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap().with_halt(halt("x"));
         assert_eq!(held.admit(&claim("a", "n"), 0), Ok(held));
     }
 
     #[test]
-    fn a_cloned_node_id_is_told_from_a_slot_taken_by_hand() {
-        let held = Slots::default().admit(&claim("a", "n"), 0).unwrap();
-        assert!(matches!(held.admit(&claim("a", "m"), 0), Err(Refusal::DuplicateNode { .. })));
-        assert!(matches!(held.admit(&claim("a", ""), 0), Err(Refusal::AlreadyHeld { .. })));
-        let by_hand = Slots::default().admit(&claim("a", ""), 0).unwrap();
-        assert!(matches!(by_hand.admit(&claim("a", "n"), 0), Err(Refusal::AlreadyHeld { .. })));
+    fn cloned_node_id_is_distinguished_from_a_manual_lock() {
+        let held = GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap();
+        assert!(matches!(
+            held.admit(&claim("a", "m"), 0),
+            Err(SemaphoreRefusal::DuplicateNode { .. })
+        ));
+        assert!(matches!(
+            held.admit(&claim("a", ""), 0),
+            Err(SemaphoreRefusal::AlreadyHeld { .. })
+        ));
+        let by_hand = GroupSemaphore::default().admit(&claim("a", ""), 0).unwrap();
+        assert!(matches!(
+            by_hand.admit(&claim("a", "n"), 0),
+            Err(SemaphoreRefusal::AlreadyHeld { .. })
+        ));
     }
 
     #[test]
     fn a_halted_group_admits_nobody_until_it_is_resumed() {
-        let halted = Slots::default().halted(halt("bad release"));
-        assert_eq!(halted.admit(&claim("a", "n"), 0), Err(Refusal::Halted(halt("bad release"))));
+        let halted = GroupSemaphore::default().with_halt(halt("bad release"));
+        assert_eq!(
+            halted.admit(&claim("a", "n"), 0),
+            Err(SemaphoreRefusal::Halted(halt("bad release")))
+        );
         assert!(halted.retain_halts(|_| false).admit(&claim("a", "n"), 0).is_ok());
     }
 
     #[test]
     fn max_below_the_number_of_holders_keeps_them_and_admits_nobody() {
-        let two = Slots::default().with_max(2).unwrap();
+        let two = GroupSemaphore::default().with_max(2).unwrap();
         let full = two.admit(&claim("a", "n"), 0).unwrap().admit(&claim("b", "n"), 0).unwrap();
         let lowered = full.with_max(1).unwrap();
-        assert_eq!((lowered.holders.len(), lowered.available()), (2, 0));
-        assert_eq!(lowered.without("a").available(), 0);
-        assert_eq!(lowered.without("a").without("b").available(), 1);
-        assert_eq!(full.with_max(0), Err(Refusal::BadMax));
+        assert_eq!((lowered.holders.len(), lowered.available_slots()), (2, 0));
+        assert_eq!(lowered.without_holder("a").available_slots(), 0);
+        assert_eq!(lowered.without_holder("a").without_holder("b").available_slots(), 1);
+        assert_eq!(full.with_max(0), Err(SemaphoreRefusal::InvalidMax));
     }
 
     #[test]
     fn an_overdue_holder_stops_counting_only_where_quarantine_allows_it() {
-        let held = Slots::default().admit(&claim("a", "n"), 0).unwrap();
+        let held = GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap();
         let overdue = held.with_overdue("a", "n");
         assert_eq!(held.with_overdue("a", "other"), held);
-        assert_eq!(overdue.admit(&claim("b", "n"), 0), Err(Refusal::Full { max: 1 }));
-        assert_eq!(held.admit(&claim("b", "n"), 1), Err(Refusal::Full { max: 1 }));
+        assert_eq!(overdue.admit(&claim("b", "n"), 0), Err(SemaphoreRefusal::Full { max: 1 }));
+        assert_eq!(held.admit(&claim("b", "n"), 1), Err(SemaphoreRefusal::Full { max: 1 }));
         let both = overdue.admit(&claim("b", "n"), 1).unwrap();
         assert_eq!(
             both.with_overdue("b", "n").admit(&claim("c", "n"), 1),
-            Err(Refusal::Full { max: 1 })
+            Err(SemaphoreRefusal::Full { max: 1 })
         );
     }
 
     #[test]
-    fn the_stored_form_is_stable() {
-        let held = Slots::default().admit(&claim("a", "n"), 0).unwrap();
+    fn stored_json_format_is_stable() {
+        let held = GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap();
         let json = serde_json::to_string(&held).unwrap();
         assert_eq!(
             json,
             r#"{"schema":1,"max":1,"holders":[{"node":"a","name":"host-a","nonce":"n","since":"1970-01-01T00:00:00Z","reason":"update","boot_id":"b"}]}"#
         );
-        assert_eq!(serde_json::from_str::<Slots>(&json).unwrap(), held);
+        assert_eq!(serde_json::from_str::<GroupSemaphore>(&json).unwrap(), held);
     }
 
     #[derive(Clone, Debug)]
@@ -410,12 +426,12 @@ mod tests {
         prop::collection::vec(op, 0..60)
     }
 
-    fn apply(slots: &Slots, op: &Op) -> Result<Slots, Refusal> {
+    fn apply(slots: &GroupSemaphore, op: &Op) -> Result<GroupSemaphore, SemaphoreRefusal> {
         match op {
             Op::Admit(n, m) => slots.admit(&claim(&n.to_string(), if *m { "m" } else { "n" }), 0),
-            Op::Without(n) => Ok(slots.without(&n.to_string())),
+            Op::Without(n) => Ok(slots.without_holder(&n.to_string())),
             Op::Max(max) => slots.with_max(*max),
-            Op::Halt => Ok(slots.halted(halt("x"))),
+            Op::Halt => Ok(slots.with_halt(halt("x"))),
             Op::Resume => Ok(slots.retain_halts(|_| false)),
         }
     }
@@ -423,7 +439,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_node_is_admitted_beyond_max_or_during_a_halt(ops in ops()) {
-            let mut slots = Slots::default();
+            let mut slots = GroupSemaphore::default();
             for op in ops {
                 let Ok(next) = apply(&slots, &op) else { continue };
                 if next.holders.len() > slots.holders.len() {

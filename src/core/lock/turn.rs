@@ -8,52 +8,52 @@
 
 use std::collections::BTreeMap;
 
-use super::semaphore::{Holder, Refusal, Slots, SlotsView, Ticket, Views};
+use super::semaphore::{GroupSemaphore, GroupView, GroupViews, Holder, SemaphoreRefusal, Ticket};
 
 /// A queue ticket together with its etcd metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Place {
+pub struct StoredTicket {
     pub ticket: Ticket,
     /// The revision that created the ticket. It determines the order of the queue.
-    pub create: i64,
+    pub create_revision: i64,
     /// The revision of the ticket's last modification.
-    pub changed: i64,
+    pub mod_revision: i64,
     /// Id of the etcd lease that the ticket is attached to; 0 for none.
     pub lease: i64,
 }
 
 /// A waiting node's snapshot of one lock group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct GroupLook {
-    pub slots: Slots,
+pub struct GroupSnapshot {
+    pub slots: GroupSemaphore,
     /// The revision of the semaphore's last modification; 0 if it has never been written.
     pub revision: i64,
     /// The group is in its settle time after an unlock.
     pub settling: bool,
     /// A timed halt had not expired when the store last reported on it. This may be out of date, so
     /// the transaction that acquires a slot also checks the halt's own key.
-    pub halt_lasts: bool,
+    pub timed_halt_active: bool,
     /// The fencing token: the revision at which this node acquired its slot; 0 if there is none.
     pub token: i64,
     /// This node's ticket in the group's queue.
-    pub own: Option<Place>,
+    pub own_ticket: Option<StoredTicket>,
     /// The ticket directly ahead of this node's in the queue.
-    pub ahead: Option<Place>,
+    pub ticket_ahead: Option<StoredTicket>,
 }
 
 /// A waiting node's snapshot of all its lock groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Look {
+pub struct QueueSnapshot {
     /// The store's revision when the snapshot was read. Watch events that are applied later do not
     /// advance it, because the events of one revision may arrive one by one, ordered only per key.
     pub revision: i64,
-    pub groups: BTreeMap<String, GroupLook>,
+    pub groups: BTreeMap<String, GroupSnapshot>,
 }
 
 /// A key in the lock store that a waiting node watches, because a change to it may let the node
 /// proceed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Awaited {
+pub enum WatchTarget {
     /// The semaphore of the named group.
     Slots(String),
     /// The settle timer of the named group.
@@ -66,33 +66,33 @@ pub enum Awaited {
 
 /// The next action of a node that waits for the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum WaiterAction {
     /// The node holds a slot in every group; the value is the revision at which it acquired them.
     Held(i64),
     /// Another machine uses this node's id.
-    Refused(Refusal),
+    Refused(SemaphoreRefusal),
     /// The node holds slots in only some of its groups, because an administrator removed one or the
     /// groups changed. It must release them first: holding slots while waiting could block other
     /// nodes forever.
-    GiveBack,
+    ReleasePartial,
     /// The node's tickets were not created in one transaction, so it must remove them and queue
     /// again.
     Requeue,
     /// The node has no ticket and must join the queues.
-    Join,
+    JoinQueue,
     /// The node's tickets are attached to the lease of an earlier run, and must move to the current
     /// lease.
-    Adopt,
+    AdoptTickets,
     /// It is the node's turn in every group. Holds the semaphores to write, with the node added as
     /// a holder.
-    Try(BTreeMap<String, Slots>),
+    TryAcquire(BTreeMap<String, GroupSemaphore>),
     /// The node must wait until one of these keys changes.
-    Wait(Vec<Awaited>),
+    Wait(Vec<WatchTarget>),
 }
 
 /// The claim, lease and admission settings of a node that waits for the lock.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiting<'a> {
+pub struct WaiterParams<'a> {
     pub claim: &'a Holder,
     /// The etcd lease that the node's tickets should be attached to, if it has one yet.
     pub lease: Option<i64>,
@@ -100,79 +100,93 @@ pub struct Waiting<'a> {
     pub quarantine: u32,
 }
 
-impl GroupLook {
+impl GroupSnapshot {
     /// Returns the group's semaphore without expired halts.
     #[must_use]
-    pub fn effective(&self) -> Slots {
-        self.slots.effective(self.halt_lasts)
+    pub fn effective_semaphore(&self) -> GroupSemaphore {
+        self.slots.without_expired_halts(self.timed_halt_active)
     }
 }
 
-impl Look {
+impl QueueSnapshot {
     /// Decides what the waiting node does next.
     #[must_use]
-    pub fn step(&self, waiting: Waiting<'_>) -> Step {
+    pub fn next_action(&self, waiting: WaiterParams<'_>) -> WaiterAction {
         let claim = waiting.claim;
-        let looks = || self.groups.values();
-        let held = looks().filter(|g| g.slots.held_by(&claim.node, &claim.nonce)).count();
+        let snapshots = || self.groups.values();
+        let held = snapshots().filter(|g| g.slots.is_held_by(&claim.node, &claim.nonce)).count();
         if held == self.groups.len() {
-            let since = |g: &GroupLook| if g.token > 0 { g.token } else { g.revision };
-            return Step::Held(looks().map(since).max().unwrap_or_default());
+            let since = |g: &GroupSnapshot| if g.token > 0 { g.token } else { g.revision };
+            return WaiterAction::Held(snapshots().map(since).max().unwrap_or_default());
         }
-        if let Some(refusal) = looks().find_map(|group| group.duplicate(claim)) {
-            return Step::Refused(refusal);
+        if let Some(refusal) = snapshots().find_map(|group| group.find_duplicate_node(claim)) {
+            return WaiterAction::Refused(refusal);
         }
         if held > 0 {
-            return Step::GiveBack;
+            return WaiterAction::ReleasePartial;
         }
-        let own: Vec<&Place> = looks().filter_map(|group| group.own.as_ref()).collect();
-        let Some(first) = own.first() else { return Step::Join };
-        if own.len() < self.groups.len() || own.iter().any(|place| place.create != first.create) {
-            return Step::Requeue;
+        let own: Vec<&StoredTicket> =
+            snapshots().filter_map(|group| group.own_ticket.as_ref()).collect();
+        let Some(first) = own.first() else { return WaiterAction::JoinQueue };
+        if own.len() < self.groups.len()
+            || own.iter().any(|place| place.create_revision != first.create_revision)
+        {
+            return WaiterAction::Requeue;
         }
         if own.iter().any(|place| Some(place.lease) != waiting.lease) {
-            return Step::Adopt;
+            return WaiterAction::AdoptTickets;
         }
-        self.turn(waiting)
+        self.acquire_or_wait(waiting)
     }
 
     /// Decides, for a node with a ticket in every queue, whether to try to acquire the slots or to
     /// wait.
-    fn turn(&self, waiting: Waiting<'_>) -> Step {
-        let before_us = |(name, group): (&String, &GroupLook)| {
-            Some(Awaited::Ticket(name.clone(), group.ahead.as_ref()?.ticket.node.clone()))
+    fn acquire_or_wait(&self, waiting: WaiterParams<'_>) -> WaiterAction {
+        let before_us = |(name, group): (&String, &GroupSnapshot)| {
+            Some(WatchTarget::Ticket(
+                name.clone(),
+                group.ticket_ahead.as_ref()?.ticket.node.clone(),
+            ))
         };
-        let ahead: Vec<Awaited> = self.groups.iter().filter_map(before_us).collect();
+        let ahead: Vec<WatchTarget> = self.groups.iter().filter_map(before_us).collect();
         if !ahead.is_empty() {
-            return Step::Wait(ahead);
+            return WaiterAction::Wait(ahead);
         }
         let mut next = BTreeMap::new();
         let mut blocked = Vec::new();
         for (name, group) in &self.groups {
-            match group.effective().admit(waiting.claim, waiting.quarantine) {
+            match group.effective_semaphore().admit(waiting.claim, waiting.quarantine) {
                 Ok(slots) if !group.settling => {
                     next.insert(name.clone(), slots);
                 }
                 Ok(_) | Err(_) => {
-                    blocked.extend([Awaited::Slots(name.clone()), Awaited::Settle(name.clone())]);
+                    blocked.extend([
+                        WatchTarget::Slots(name.clone()),
+                        WatchTarget::Settle(name.clone()),
+                    ]);
                     // A halt that begins later also changes the semaphore, which is already
                     // watched.
-                    blocked.extend(group.halt_lasts.then(|| Awaited::Halt(name.clone())));
+                    blocked
+                        .extend(group.timed_halt_active.then(|| WatchTarget::Halt(name.clone())));
                 }
             }
         }
-        if blocked.is_empty() { Step::Try(next) } else { Step::Wait(blocked) }
+        if blocked.is_empty() {
+            WaiterAction::TryAcquire(next)
+        } else {
+            WaiterAction::Wait(blocked)
+        }
     }
 
     /// Returns the groups as the waiting node sees them. Each queue contains only the node's own
     /// ticket and the one directly ahead, because a waiter reads no others.
     #[must_use]
-    pub fn views(&self) -> Views {
-        let view = |group: &GroupLook| {
-            let places = group.ahead.iter().chain(&group.own);
-            SlotsView {
-                slots: group.effective(),
-                queue: places.map(|place| place.ticket.clone()).collect(),
+    pub fn views(&self) -> GroupViews {
+        let view = |group: &GroupSnapshot| {
+            let tickets = group.ticket_ahead.iter().chain(&group.own_ticket);
+            GroupView {
+                slots: group.effective_semaphore(),
+                queue: tickets.map(|place| place.ticket.clone()).collect(),
                 settling: group.settling,
             }
         };
@@ -180,14 +194,14 @@ impl Look {
     }
 }
 
-impl GroupLook {
+impl GroupSnapshot {
     /// Returns a refusal if another machine holds or waits for a slot under this node's id.
-    fn duplicate(&self, claim: &Holder) -> Option<Refusal> {
-        if let Err(refusal @ Refusal::DuplicateNode { .. }) = self.slots.admit(claim, 0) {
+    fn find_duplicate_node(&self, claim: &Holder) -> Option<SemaphoreRefusal> {
+        if let Err(refusal @ SemaphoreRefusal::DuplicateNode { .. }) = self.slots.admit(claim, 0) {
             return Some(refusal);
         }
-        let foreign = |place: &&Place| place.ticket.nonce != claim.nonce;
-        self.own.as_ref().filter(foreign).map(|place| Refusal::DuplicateNode {
+        let foreign = |place: &&StoredTicket| place.ticket.nonce != claim.nonce;
+        self.own_ticket.as_ref().filter(foreign).map(|place| SemaphoreRefusal::DuplicateNode {
             node: place.ticket.node.clone(),
             name: place.ticket.name.clone(),
         })
@@ -207,34 +221,47 @@ mod tests {
         testing::holder(node)
     }
 
-    fn place(create: i64) -> Place {
-        place_of("me", create)
+    fn own_ticket(create: i64) -> StoredTicket {
+        stored_ticket("me", create)
     }
 
-    fn place_of(node: &str, create: i64) -> Place {
-        Place { ticket: Ticket::of(&claim(node)), create, changed: create, lease: LEASE }
+    fn stored_ticket(node: &str, create: i64) -> StoredTicket {
+        StoredTicket {
+            ticket: Ticket::from_claim(&claim(node)),
+            create_revision: create,
+            mod_revision: create,
+            lease: LEASE,
+        }
     }
 
-    fn head(slots: Slots) -> GroupLook {
-        GroupLook { slots, revision: 9, own: Some(place(5)), ..GroupLook::default() }
+    fn at_queue_head(slots: GroupSemaphore) -> GroupSnapshot {
+        GroupSnapshot {
+            slots,
+            revision: 9,
+            own_ticket: Some(own_ticket(5)),
+            ..GroupSnapshot::default()
+        }
     }
 
-    fn with<const N: usize>(groups: [(&str, GroupLook); N]) -> Look {
+    fn snapshot<const N: usize>(groups: [(&str, GroupSnapshot); N]) -> QueueSnapshot {
         let groups = groups.into_iter().map(|(name, group)| (name.to_owned(), group));
-        Look { revision: 10, groups: groups.collect() }
+        QueueSnapshot { revision: 10, groups: groups.collect() }
     }
 
-    fn step<const N: usize>(groups: [(&str, GroupLook); N]) -> Step {
+    fn next_action<const N: usize>(groups: [(&str, GroupSnapshot); N]) -> WaiterAction {
         let me = claim("me");
-        with(groups).step(Waiting { claim: &me, lease: Some(LEASE), quarantine: 0 })
+        snapshot(groups).next_action(WaiterParams { claim: &me, lease: Some(LEASE), quarantine: 0 })
     }
 
-    fn full() -> Slots {
-        Slots::default().admit(&claim("other"), 0).unwrap()
+    fn full_semaphore() -> GroupSemaphore {
+        GroupSemaphore::default().admit(&claim("other"), 0).unwrap()
     }
 
-    fn waits_for(group: &str) -> Step {
-        Step::Wait(vec![Awaited::Slots(group.into()), Awaited::Settle(group.into())])
+    fn waits_for(group: &str) -> WaiterAction {
+        WaiterAction::Wait(vec![
+            WatchTarget::Slots(group.into()),
+            WatchTarget::Settle(group.into()),
+        ])
     }
 
     fn halt(expires: Option<Timestamp>) -> Halt {
@@ -243,86 +270,127 @@ mod tests {
     }
 
     #[test]
-    fn the_head_tries_only_when_a_slot_is_free_and_nothing_settles_or_is_halted() {
-        let free = head(Slots::default());
-        assert!(matches!(step([("g", free.clone())]), Step::Try(_)));
-        assert_eq!(step([("g", GroupLook { settling: true, ..free })]), waits_for("g"));
-        assert_eq!(step([("g", head(full()))]), waits_for("g"));
-        assert_eq!(step([("g", head(Slots::default().halted(halt(None))))]), waits_for("g"));
+    fn queue_head_acquires_only_with_a_free_slot_and_no_settling_or_halt() {
+        let free = at_queue_head(GroupSemaphore::default());
+        assert!(matches!(next_action([("g", free.clone())]), WaiterAction::TryAcquire(_)));
+        assert_eq!(next_action([("g", GroupSnapshot { settling: true, ..free })]), waits_for("g"));
+        assert_eq!(next_action([("g", at_queue_head(full_semaphore()))]), waits_for("g"));
+        assert_eq!(
+            next_action([("g", at_queue_head(GroupSemaphore::default().with_halt(halt(None))))]),
+            waits_for("g")
+        );
     }
 
     #[test]
-    fn a_halt_whose_time_is_over_is_gone_from_the_value_that_admits() {
-        let timed = head(Slots::default().halted(halt(Some(Timestamp::UNIX_EPOCH))));
-        let lasting = GroupLook { halt_lasts: true, ..timed.clone() };
-        let Step::Wait(on) = step([("g", lasting)]) else { panic!("does not wait") };
-        assert!(on.contains(&Awaited::Halt("g".into())), "expiry does not change the semaphore, so the halt must be watched");
-        let Step::Try(next) = step([("g", timed)]) else { panic!("does not try") };
+    fn acquiring_removes_an_expired_halt_from_the_semaphore() {
+        let timed =
+            at_queue_head(GroupSemaphore::default().with_halt(halt(Some(Timestamp::UNIX_EPOCH))));
+        let lasting = GroupSnapshot { timed_halt_active: true, ..timed.clone() };
+        let WaiterAction::Wait(on) = next_action([("g", lasting)]) else { panic!("does not wait") };
+        assert!(
+            on.contains(&WatchTarget::Halt("g".into())),
+            "expiry does not change the semaphore, so the halt must be watched"
+        );
+        let WaiterAction::TryAcquire(next) = next_action([("g", timed)]) else {
+            panic!("does not try")
+        };
         assert_eq!(next["g"].halt, None);
     }
 
     #[test]
-    fn who_is_not_the_head_everywhere_waits_for_the_tickets_before_and_for_nothing_else() {
-        let second = GroupLook { ahead: Some(place_of("a", 4)), ..head(full()) };
-        let waits = Step::Wait(vec![Awaited::Ticket("g".into(), "a".into())]);
-        assert_eq!(step([("g", second.clone())]), waits);
-        assert_eq!(step([("f", head(full())), ("g", second)]), waits);
+    fn node_behind_others_watches_only_the_tickets_ahead() {
+        let second = GroupSnapshot {
+            ticket_ahead: Some(stored_ticket("a", 4)),
+            ..at_queue_head(full_semaphore())
+        };
+        let waits = WaiterAction::Wait(vec![WatchTarget::Ticket("g".into(), "a".into())]);
+        assert_eq!(next_action([("g", second.clone())]), waits);
+        assert_eq!(next_action([("f", at_queue_head(full_semaphore())), ("g", second)]), waits);
     }
 
     #[test]
-    fn a_slot_of_every_group_is_taken_at_once_or_none() {
-        let free = || head(Slots::default());
-        let Step::Try(next) = step([("f", free()), ("g", free())]) else { panic!("does not try") };
-        assert!(next.values().all(|slots| slots.held_by("me", "nonce-me")) && next.len() == 2);
-        assert_eq!(step([("f", free()), ("g", head(full()))]), waits_for("g"));
+    fn slots_of_all_groups_are_acquired_atomically() {
+        let free = || at_queue_head(GroupSemaphore::default());
+        let WaiterAction::TryAcquire(next) = next_action([("f", free()), ("g", free())]) else {
+            panic!("does not try")
+        };
+        assert!(next.values().all(|slots| slots.is_held_by("me", "nonce-me")) && next.len() == 2);
+        assert_eq!(
+            next_action([("f", free()), ("g", at_queue_head(full_semaphore()))]),
+            waits_for("g")
+        );
     }
 
     #[test]
-    fn slots_of_every_group_end_the_wait_whatever_else_is_true() {
-        let held = head(Slots::default().admit(&claim("me"), 0).unwrap());
-        let gone = GroupLook { token: 8, own: None, settling: true, ..held.clone() };
-        assert_eq!(step([("g", gone)]), Step::Held(8));
-        assert_eq!(step([("g", held)]), Step::Held(9), "without a token, the semaphore's revision is used");
+    fn holding_slots_in_all_groups_always_ends_the_wait() {
+        let held = at_queue_head(GroupSemaphore::default().admit(&claim("me"), 0).unwrap());
+        let gone = GroupSnapshot { token: 8, own_ticket: None, settling: true, ..held.clone() };
+        assert_eq!(next_action([("g", gone)]), WaiterAction::Held(8));
+        assert_eq!(
+            next_action([("g", held)]),
+            WaiterAction::Held(9),
+            "without a token, the semaphore's revision is used"
+        );
     }
 
     #[test]
-    fn slots_of_some_groups_only_are_given_back_first() {
-        let held = head(Slots::default().admit(&claim("me"), 0).unwrap());
-        assert_eq!(step([("f", held), ("g", head(Slots::default()))]), Step::GiveBack);
+    fn partially_held_slots_are_released_first() {
+        let held = at_queue_head(GroupSemaphore::default().admit(&claim("me"), 0).unwrap());
+        assert_eq!(
+            next_action([("f", held), ("g", at_queue_head(GroupSemaphore::default()))]),
+            WaiterAction::ReleasePartial
+        );
     }
 
     #[test]
     fn a_foreign_nonce_in_slot_or_queue_is_refused_but_an_admins_lock_is_waited_for() {
         let foreign = Holder { nonce: "other".into(), ..claim("me") };
-        let held = head(Slots::default().admit(&foreign, 0).unwrap());
-        let refused = |step| matches!(step, Step::Refused(Refusal::DuplicateNode { .. }));
-        assert!(refused(step([("f", head(Slots::default())), ("g", held)])));
-        let mut queued = head(Slots::default());
-        queued.own.as_mut().unwrap().ticket.nonce = "other".into();
-        assert!(refused(step([("g", queued)])));
+        let held = at_queue_head(GroupSemaphore::default().admit(&foreign, 0).unwrap());
+        let refused =
+            |step| matches!(step, WaiterAction::Refused(SemaphoreRefusal::DuplicateNode { .. }));
+        assert!(refused(next_action([
+            ("f", at_queue_head(GroupSemaphore::default())),
+            ("g", held)
+        ])));
+        let mut queued = at_queue_head(GroupSemaphore::default());
+        queued.own_ticket.as_mut().unwrap().ticket.nonce = "other".into();
+        assert!(refused(next_action([("g", queued)])));
         let by_hand = Holder { nonce: String::new(), ..claim("me") };
-        let locked = head(Slots::default().admit(&by_hand, 0).unwrap());
-        assert_eq!(step([("g", locked)]), waits_for("g"));
+        let locked = at_queue_head(GroupSemaphore::default().admit(&by_hand, 0).unwrap());
+        assert_eq!(next_action([("g", locked)]), waits_for("g"));
     }
 
     #[test]
-    fn tickets_are_made_together_kept_together_and_adopted_together() {
-        let without = || GroupLook { own: None, ..head(Slots::default()) };
-        assert_eq!(step([("f", without()), ("g", without())]), Step::Join);
-        assert_eq!(step([("f", without()), ("g", head(Slots::default()))]), Step::Requeue);
-        let younger = GroupLook { own: Some(place(6)), ..head(Slots::default()) };
-        assert_eq!(step([("f", head(Slots::default())), ("g", younger)]), Step::Requeue);
+    fn tickets_of_all_groups_are_created_requeued_and_adopted_together() {
+        let without =
+            || GroupSnapshot { own_ticket: None, ..at_queue_head(GroupSemaphore::default()) };
+        assert_eq!(next_action([("f", without()), ("g", without())]), WaiterAction::JoinQueue);
+        assert_eq!(
+            next_action([("f", without()), ("g", at_queue_head(GroupSemaphore::default()))]),
+            WaiterAction::Requeue
+        );
+        let younger = GroupSnapshot {
+            own_ticket: Some(own_ticket(6)),
+            ..at_queue_head(GroupSemaphore::default())
+        };
+        assert_eq!(
+            next_action([("f", at_queue_head(GroupSemaphore::default())), ("g", younger)]),
+            WaiterAction::Requeue
+        );
         let me = claim("me");
-        let new_run = Waiting { claim: &me, lease: None, quarantine: 0 };
-        assert_eq!(with([("g", head(Slots::default()))]).step(new_run), Step::Adopt);
+        let new_run = WaiterParams { claim: &me, lease: None, quarantine: 0 };
+        assert_eq!(
+            snapshot([("g", at_queue_head(GroupSemaphore::default()))]).next_action(new_run),
+            WaiterAction::AdoptTickets
+        );
     }
 
     #[test]
     fn quarantine_lets_the_head_pass_an_overdue_holder() {
-        let overdue = head(full().with_overdue("other", "nonce-other"));
-        assert_eq!(step([("g", overdue.clone())]), waits_for("g"));
+        let overdue = at_queue_head(full_semaphore().with_overdue("other", "nonce-other"));
+        assert_eq!(next_action([("g", overdue.clone())]), waits_for("g"));
         let me = claim("me");
-        let may = Waiting { claim: &me, lease: Some(LEASE), quarantine: 1 };
-        assert!(matches!(with([("g", overdue)]).step(may), Step::Try(_)));
+        let may = WaiterParams { claim: &me, lease: Some(LEASE), quarantine: 1 };
+        assert!(matches!(snapshot([("g", overdue)]).next_action(may), WaiterAction::TryAcquire(_)));
     }
 }

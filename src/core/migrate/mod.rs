@@ -8,9 +8,9 @@ use std::{
 
 use serde::Serialize;
 
-pub use self::foreign::{Found, Held, Semaphore, Source};
+pub use self::foreign::{ForeignHolder, ForeignLockProgram, ForeignSemaphore, ForeignSemaphores};
 use super::{
-    lock::semaphore::{Slots, SlotsView},
+    lock::semaphore::{GroupSemaphore, GroupView},
     text::one_line,
 };
 
@@ -19,30 +19,30 @@ pub mod unattended;
 
 /// The current state of a lock group in lockkeeper's store, before the migration.
 #[derive(Clone, Debug, Default)]
-pub struct Here {
+pub struct LocalGroupState {
     /// Whether the group exists in the store.
-    pub known: bool,
+    pub exists: bool,
     /// The group's slots and queue, or the defaults if the group does not exist yet.
-    pub view: SlotsView,
+    pub view: GroupView,
     /// Whether an administrator has set the group's `max` manually.
-    pub max_set: bool,
+    pub max_set_manually: bool,
 }
 
 /// The changes that a lock migration makes, for each group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Plan {
+pub struct LockMigrationPlan {
     /// The program whose lock is imported.
-    pub source: Source,
+    pub source: ForeignLockProgram,
     /// The outcome for each group, by group name.
-    pub groups: BTreeMap<String, Move>,
+    pub groups: BTreeMap<String, GroupMigration>,
 }
 
 /// The planned or actual outcome of migrating one lock group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Move {
+pub enum GroupMigration {
     /// The group can be migrated with these changes, which may be empty.
-    Go(Changes),
+    Go(GroupMigrationChanges),
     /// The group is left unchanged, for the given reason.
     Refused(String),
     /// The group was only partly migrated, because of a concurrent change. Running the migration
@@ -52,106 +52,118 @@ pub enum Move {
 
 /// The changes that a migration makes to one lock group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Changes {
+pub struct GroupMigrationChanges {
     /// Whether the migration creates the group in lockkeeper's store.
     pub created: bool,
     /// The group's `max` before and after, if it changes.
     pub max: Option<(u32, u32)>,
     /// The holders that get a slot in lockkeeper's lock.
-    pub take: Vec<Held>,
+    pub take: Vec<ForeignHolder>,
     /// The holders that already have a slot in lockkeeper's lock.
-    pub present: Vec<Held>,
+    pub present: Vec<ForeignHolder>,
     /// How many holders of `take` fit before `max` is raised. They are locked first, so that no
     /// other node takes their slots.
     #[serde(skip)]
-    pub first: usize,
+    pub locks_before_max_change: usize,
 }
 
 /// Plans the migration of the groups in `found`. `local_groups` holds the state of the groups with
 /// the same names in lockkeeper's store.
 #[must_use]
-pub fn plan(source: Source, found: &Found, here: &BTreeMap<String, Here>) -> Plan {
-    let none = Here::default();
-    let step = |(group, theirs): (&String, &Result<Semaphore, foreign::ForeignError>)| {
-        let ours = here.get(group).unwrap_or(&none);
-        let theirs = theirs.as_ref().map_err(ToString::to_string);
-        let changes = theirs.and_then(|theirs| changes(source, group, theirs, ours));
-        (group.clone(), changes.map_or_else(Move::Refused, Move::Go))
-    };
-    Plan { source, groups: found.iter().map(step).collect() }
+pub fn plan_lock_migration(
+    source: ForeignLockProgram,
+    found: &ForeignSemaphores,
+    local_groups: &BTreeMap<String, LocalGroupState>,
+) -> LockMigrationPlan {
+    let none = LocalGroupState::default();
+    let step =
+        |(group, theirs): (&String, &Result<ForeignSemaphore, foreign::ForeignGroupError>)| {
+            let ours = local_groups.get(group).unwrap_or(&none);
+            let theirs = theirs.as_ref().map_err(ToString::to_string);
+            let changes = theirs.and_then(|theirs| plan_group_changes(source, group, theirs, ours));
+            (group.clone(), changes.map_or_else(GroupMigration::Refused, GroupMigration::Go))
+        };
+    LockMigrationPlan { source, groups: found.iter().map(step).collect() }
 }
 
-fn changes(
-    source: Source,
+fn plan_group_changes(
+    source: ForeignLockProgram,
     group: &str,
-    theirs: &Semaphore,
-    here: &Here,
-) -> Result<Changes, String> {
-    let slots = &here.view.slots;
-    let max = new_max(source, group, theirs.max, here)?;
-    let holds = |held: &&Held| slots.holder(&held.node).is_some();
-    let (present, take): (Vec<_>, Vec<_>) = theirs.held.iter().partition(holds);
-    let take: Vec<Held> = take.into_iter().cloned().collect();
+    theirs: &ForeignSemaphore,
+    local: &LocalGroupState,
+) -> Result<GroupMigrationChanges, String> {
+    let slots = &local.view.slots;
+    let max = plan_max_change(source, group, theirs.max, local)?;
+    let holds = |held: &&ForeignHolder| slots.holder(&held.node).is_some();
+    let (present, take): (Vec<_>, Vec<_>) = theirs.holders.iter().partition(holds);
+    let take: Vec<ForeignHolder> = take.into_iter().cloned().collect();
     if !take.is_empty() {
-        admits(group, theirs.max, take.len(), slots)?;
+        check_room_for_holders(group, theirs.max, take.len(), slots)?;
     }
-    let first = take.len().min(slots.available() as usize);
+    let first = take.len().min(slots.available_slots() as usize);
     let present = present.into_iter().cloned().collect();
-    Ok(Changes {
-        created: !here.known && (max.is_some() || !take.is_empty()),
+    Ok(GroupMigrationChanges {
+        created: !local.exists && (max.is_some() || !take.is_empty()),
         max,
         take,
         present,
-        first,
+        locks_before_max_change: first,
     })
 }
 
 /// Returns the group's `max` before and after, if it changes. Fails rather than override a value
 /// that an administrator chose.
-fn new_max(
-    source: Source,
+fn plan_max_change(
+    source: ForeignLockProgram,
     group: &str,
     theirs: u32,
-    here: &Here,
+    local: &LocalGroupState,
 ) -> Result<Option<(u32, u32)>, String> {
-    let ours = here.view.slots.max;
+    let ours = local.view.slots.max;
     if ours == theirs {
         return Ok(None);
     }
-    if here.max_set || ours != Slots::default().max {
+    if local.max_set_manually || ours != GroupSemaphore::default().max {
         return Err(format!(
             "max is {theirs} in {}, but was set to {ours} in lockkeeper: make them equal (`rebootctl set-max \
                 {theirs} --group {group}`)",
-            source.word()
+            source.name()
         ));
     }
     Ok(Some((ours, theirs)))
 }
 
 /// Checks that the group is not halted, and has room for `additional` more holders.
-fn admits(group: &str, max: u32, more: usize, slots: &Slots) -> Result<(), String> {
+fn check_room_for_holders(
+    group: &str,
+    max: u32,
+    additional: usize,
+    slots: &GroupSemaphore,
+) -> Result<(), String> {
     if let Some(halt) = &slots.halt {
         return Err(format!(
             "halted here by {}: {}; lift the halt first (`rebootctl resume --group {group}`)",
             halt.by, halt.reason
         ));
     }
-    let all = slots.holders.len() + more;
-    if all > max as usize {
-        return Err(format!("{all} nodes would hold a slot, including lockkeeper's current holders, but max is {max}"));
+    let total = slots.holders.len() + additional;
+    if total > max as usize {
+        return Err(format!(
+            "{total} nodes would hold a slot, including lockkeeper's current holders, but max is {max}"
+        ));
     }
     Ok(())
 }
 
-impl Plan {
+impl LockMigrationPlan {
     /// Returns whether any group was refused or only partly migrated.
     #[must_use]
-    pub fn refuses(&self) -> bool {
-        self.groups.values().any(|step| !matches!(step, Move::Go(_)))
+    pub fn is_incomplete(&self) -> bool {
+        self.groups.values().any(|step| !matches!(step, GroupMigration::Go(_)))
     }
 }
 
-impl Changes {
+impl GroupMigrationChanges {
     /// Returns whether the group needs no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -159,26 +171,34 @@ impl Changes {
     }
 }
 
-impl Display for Plan {
+impl Display for LockMigrationPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.groups.is_empty() {
-            return writeln!(f, "nothing to migrate: no {} semaphore was found", self.source.word());
+            return writeln!(
+                f,
+                "nothing to migrate: no {} semaphore was found",
+                self.source.name()
+            );
         }
         for (group, step) in &self.groups {
             match step {
-                Move::Refused(why) => {
+                GroupMigration::Refused(why) => {
                     writeln!(f, "{group}: refused, nothing is changed: {}", one_line(why))?;
                 }
-                Move::Stopped(why) => writeln!(f, "{group}: stopped halfway: {}", one_line(why))?,
-                Move::Go(changes) if changes.created => write!(f, "{group} (new):\n{changes}")?,
-                Move::Go(changes) => write!(f, "{group}:\n{changes}")?,
+                GroupMigration::Stopped(why) => {
+                    writeln!(f, "{group}: stopped halfway: {}", one_line(why))?
+                }
+                GroupMigration::Go(changes) if changes.created => {
+                    write!(f, "{group} (new):\n{changes}")?
+                }
+                GroupMigration::Go(changes) => write!(f, "{group}:\n{changes}")?,
             }
         }
         Ok(())
     }
 }
 
-impl Display for Changes {
+impl Display for GroupMigrationChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_empty() {
             writeln!(f, "  nothing to do")?;
@@ -196,7 +216,7 @@ impl Display for Changes {
     }
 }
 
-impl Display for Held {
+impl Display for ForeignHolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&one_line(&self.node))?;
         if self.id == self.node { Ok(()) } else { write!(f, " (machine {})", one_line(&self.id)) }

@@ -15,7 +15,7 @@ use std::{
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::cycle::verdict::{Verdict, Word};
+use crate::cycle::verdict::{Verdict, VerdictCode};
 
 /// Schema version of [`CanaryRecord`] and [`SoakTracker`].
 pub const SCHEMA: u32 = 1;
@@ -26,7 +26,7 @@ const MAX_SUPERSEDED: usize = 1000;
 
 /// The package versions that one canary has installed and passed its health checks with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verified {
+pub struct CanaryRecord {
     pub schema: u32,
     /// Host name of the canary.
     pub name: String,
@@ -38,7 +38,7 @@ pub struct Verified {
     pub superseded: Vec<(String, String)>,
 }
 
-impl Verified {
+impl CanaryRecord {
     /// Creates an empty record for the canary with the host name `name`.
     #[must_use]
     pub fn new(name: &str) -> Self {
@@ -86,11 +86,11 @@ impl Verified {
 }
 
 /// The package versions that a follower may install, keyed by `name:arch`.
-pub type Allowed = BTreeMap<String, BTreeSet<String>>;
+pub type SoakedVersionMap = BTreeMap<String, BTreeSet<String>>;
 
 /// Tracks when a follower first saw each package version on a canary. Stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Soaking {
+pub struct SoakTracker {
     pub schema: u32,
     /// Name of the canary group that this node follows.
     pub group: String,
@@ -105,12 +105,13 @@ pub struct Soaking {
 
 /// The versions that a canary group has verified, split by whether their soak time has passed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ripe {
+pub struct SoakedVersions {
     /// Versions whose soak time has passed.
-    pub allowed: Allowed,
+    pub allowed: SoakedVersionMap,
     /// The end of the soak time for each version that is still soaking. Keyed by `name:arch`, then
     /// by version.
-    #[serde(rename = "later")] pub later: BTreeMap<String, BTreeMap<String, Timestamp>>,
+    #[serde(rename = "later")]
+    pub soaking_until: BTreeMap<String, BTreeMap<String, Timestamp>>,
     /// The reason for the canary group's halt, if it is halted. No version is allowed during a
     /// halt.
     pub halted: Option<String>,
@@ -121,26 +122,16 @@ pub struct Ripe {
 pub enum NotVerified<'a> {
     /// The canary group is halted, which blocks all versions.
     #[error("{group} is halted: {reason}")]
-    Halted {
-        group: &'a str,
-        reason: &'a str,
-    },
+    Halted { group: &'a str, reason: &'a str },
     /// The soak time has not passed.
     #[error("{group} has verified {version}; it may be installed at {until}")]
-    Soaking {
-        group: &'a str,
-        version: &'a str,
-        until: Timestamp,
-    },
+    Soaking { group: &'a str, version: &'a str, until: Timestamp },
     /// No canary has verified the version.
     #[error("no node of {group} has verified {version}")]
-    Unknown {
-        group: &'a str,
-        version: &'a str,
-    },
+    Unknown { group: &'a str, version: &'a str },
 }
 
-impl Soaking {
+impl SoakTracker {
     /// Creates a tracker for `group` that has seen no versions yet.
     #[must_use]
     pub fn new(group: &str) -> Self {
@@ -149,22 +140,26 @@ impl Soaking {
 
     /// Records whether any canary is `alive`. If none is, returns a verdict which warns that no new
     /// versions will be verified.
-    pub fn hear(&mut self, alive: bool, now: Timestamp) -> Option<Verdict> {
+    pub fn record_liveness(&mut self, alive: bool, now: Timestamp) -> Option<Verdict> {
         self.silent_since = (!alive).then(|| self.silent_since.unwrap_or(now).min(now));
         let text = format!(
             "this machine follows group {}, where no canary is reporting, so it gets no new updates: start a \
                 machine with canary.publish = true in that group, or correct canary.follow",
             self.group
         );
-        Some(Verdict::new(Word::CanarySilent, text).since(self.silent_since?))
+        Some(Verdict::new(VerdictCode::CanarySilent, text).since(self.silent_since?))
     }
 
     /// Updates the tracker from the canaries' records: new versions begin to soak, and versions
     /// that no canary lists any more are dropped. A first-seen time in the future (the clock was
     /// set back) is reset to `now`.
-    pub fn look<'a>(&mut self, verified: impl IntoIterator<Item = &'a Verified>, now: Timestamp) {
+    pub fn observe_records<'a>(
+        &mut self,
+        verified: impl IntoIterator<Item = &'a CanaryRecord>,
+        now: Timestamp,
+    ) {
         let mut seen: BTreeMap<String, BTreeMap<String, Timestamp>> = BTreeMap::new();
-        for (package, version) in verified.into_iter().flat_map(Verified::versions) {
+        for (package, version) in verified.into_iter().flat_map(CanaryRecord::versions) {
             let known = self.since.get(package).and_then(|versions| versions.get(version));
             let since = known.map_or(now, |known| (*known).min(now));
             seen.entry(package.clone()).or_default().insert(version.clone(), since);
@@ -175,24 +170,28 @@ impl Soaking {
     /// Splits the tracked versions into those that have soaked for `soak` by `now` and those that
     /// have not.
     #[must_use]
-    pub fn ripe(&self, soak: Duration, now: Timestamp) -> Ripe {
-        let mut ripe = Ripe::default();
+    pub fn soaked_versions(&self, soak: Duration, now: Timestamp) -> SoakedVersions {
+        let mut soaked = SoakedVersions::default();
         for (package, versions) in &self.since {
             for (version, since) in versions {
                 // If the end of the soak time overflows, the version soaks forever.
                 let at = since.checked_add(soak).unwrap_or(Timestamp::MAX);
                 if at <= now {
-                    ripe.allowed.entry(package.clone()).or_default().insert(version.clone());
+                    soaked.allowed.entry(package.clone()).or_default().insert(version.clone());
                 } else {
-                    ripe.later.entry(package.clone()).or_default().insert(version.clone(), at);
+                    soaked
+                        .soaking_until
+                        .entry(package.clone())
+                        .or_default()
+                        .insert(version.clone(), at);
                 }
             }
         }
-        ripe
+        soaked
     }
 }
 
-impl Ripe {
+impl SoakedVersions {
     /// Returns the value for a halted canary group, which allows no versions.
     #[must_use]
     pub fn halted(why: String) -> Self {
@@ -202,7 +201,7 @@ impl Ripe {
     /// Treats every version that is still soaking as allowed.
     #[must_use]
     pub fn after_soak(mut self) -> Self {
-        for (package, versions) in std::mem::take(&mut self.later) {
+        for (package, versions) in std::mem::take(&mut self.soaking_until) {
             self.allowed.entry(package).or_default().extend(versions.into_keys());
         }
         self
@@ -210,7 +209,7 @@ impl Ripe {
 
     /// Returns why `version` of `package` (`name:arch`) may not be installed, or `None` if it may.
     #[must_use]
-    pub fn objection<'a>(
+    pub fn keep_back_reason<'a>(
         &'a self,
         group: &'a str,
         package: &str,
@@ -222,7 +221,7 @@ impl Ripe {
         if self.allowed.get(package).is_some_and(|versions| versions.contains(version)) {
             return None;
         }
-        let at = self.later.get(package).and_then(|versions| versions.get(version));
+        let at = self.soaking_until.get(package).and_then(|versions| versions.get(version));
         Some(match at {
             Some(&until) => NotVerified::Soaking { group, version, until },
             None => NotVerified::Unknown { group, version },
@@ -240,37 +239,37 @@ mod tests {
         Timestamp::from_second(hours * 3600).unwrap()
     }
 
-    fn canary(packages: &[(&str, &str)]) -> Verified {
+    fn canary(packages: &[(&str, &str)]) -> CanaryRecord {
         let packages = packages.iter().map(|(p, v)| ((*p).to_owned(), (*v).to_owned())).collect();
-        Verified { packages, ..Verified::new("canary-1") }
+        CanaryRecord { packages, ..CanaryRecord::new("canary-1") }
     }
 
-    fn install(record: &mut Verified, packages: &[(&str, &str)], healthy: bool) {
+    fn install(record: &mut CanaryRecord, packages: &[(&str, &str)], healthy: bool) {
         let number = |version: &str| version.parse::<usize>().unwrap();
         record.update(canary(packages).packages, healthy, |a, b| number(a) > number(b));
     }
 
-    fn listed(record: &Verified) -> Vec<String> {
+    fn listed_versions(record: &CanaryRecord) -> Vec<String> {
         let all = record.versions().map(|(package, version)| format!("{package}{version}"));
         all.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     #[test]
     fn versions_in_quick_succession_each_finish_their_own_soak() {
-        let (mut record, mut soaking) = (Verified::new("canary-1"), Soaking::new("canary"));
+        let (mut record, mut soaking) = (CanaryRecord::new("canary-1"), SoakTracker::new("canary"));
         for hour in 1..=5 {
             install(&mut record, &[("a:all", &hour.to_string())], true);
-            soaking.look([&record], at(hour));
+            soaking.observe_records([&record], at(hour));
         }
         for hour in 1..=5 {
-            assert!(!may(&soaking.ripe(DAY, at(hour + 23)), &hour.to_string()));
-            assert!(may(&soaking.ripe(DAY, at(hour + 24)), &hour.to_string()));
+            assert!(!is_allowed(&soaking.soaked_versions(DAY, at(hour + 23)), &hour.to_string()));
+            assert!(is_allowed(&soaking.soaked_versions(DAY, at(hour + 24)), &hour.to_string()));
         }
     }
 
     #[test]
     fn only_a_rollback_withdraws_a_version() {
-        let mut record = Verified::new("canary-1");
+        let mut record = CanaryRecord::new("canary-1");
         for (installed, healthy, expected) in [
             (&[("a", "1"), ("lib", "1")][..], true, "a1 lib1"),
             // The upgrade removes a library.
@@ -284,13 +283,13 @@ mod tests {
             (&[("a", "1")], true, "a1 lib1"),
         ] {
             install(&mut record, installed, healthy);
-            assert_eq!(listed(&record).join(" "), expected, "{installed:?}");
+            assert_eq!(listed_versions(&record).join(" "), expected, "{installed:?}");
         }
     }
 
     #[test]
     fn the_record_keeps_only_the_newest_superseded_versions() {
-        let mut record = Verified::new("canary-1");
+        let mut record = CanaryRecord::new("canary-1");
         let names: Vec<String> = (0..MAX_SUPERSEDED / 2).map(|n| n.to_string()).collect();
         for version in ["1", "2", "3", "4"] {
             let installed: Vec<_> = names.iter().map(|name| (name.as_str(), version)).collect();
@@ -308,82 +307,88 @@ mod tests {
             packages: BTreeMap<String, String>,
         }
         let older = r#"{"schema":1,"name":"canary-1","packages":{"a:all":"1"}}"#;
-        let mut record: Verified = serde_json::from_str(older).unwrap();
+        let mut record: CanaryRecord = serde_json::from_str(older).unwrap();
         assert_eq!(record, canary(&[("a:all", "1")]));
         install(&mut record, &[("a:all", "2")], true);
         let read: Older = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
         assert_eq!((read.schema, read.packages), (1, canary(&[("a:all", "2")]).packages));
     }
 
-    fn may(ripe: &Ripe, version: &str) -> bool {
-        ripe.objection("canary", "a:all", version).is_none()
+    fn is_allowed(soaked: &SoakedVersions, version: &str) -> bool {
+        soaked.keep_back_reason("canary", "a:all", version).is_none()
     }
 
     #[test]
     fn a_version_is_allowed_once_it_has_soaked_and_not_before() {
-        let mut soaking = Soaking::new("canary");
-        soaking.look([&canary(&[("a:all", "1")])], at(0));
-        soaking.look([&canary(&[("a:all", "1")])], at(23));
-        let early = soaking.ripe(DAY, at(23));
-        assert!(!may(&early, "1"));
-        let said = early.objection("canary", "a:all", "1").unwrap().to_string();
-        assert_eq!(said, "canary has verified 1; it may be installed at 1970-01-02T00:00:00Z");
-        let ripe = soaking.ripe(DAY, at(24));
-        assert!(may(&ripe, "1") && !may(&ripe, "2"));
+        let mut soaking = SoakTracker::new("canary");
+        soaking.observe_records([&canary(&[("a:all", "1")])], at(0));
+        soaking.observe_records([&canary(&[("a:all", "1")])], at(23));
+        let early = soaking.soaked_versions(DAY, at(23));
+        assert!(!is_allowed(&early, "1"));
+        let message = early.keep_back_reason("canary", "a:all", "1").unwrap().to_string();
+        assert_eq!(message, "canary has verified 1; it may be installed at 1970-01-02T00:00:00Z");
+        let soaked = soaking.soaked_versions(DAY, at(24));
+        assert!(is_allowed(&soaked, "1") && !is_allowed(&soaked, "2"));
         assert_eq!(
-            ripe.objection("canary", "b:all", "1").unwrap().to_string(),
+            soaked.keep_back_reason("canary", "b:all", "1").unwrap().to_string(),
             "no node of canary has verified 1"
         );
-        assert!(may(&soaking.ripe(Duration::ZERO, at(0)), "1"), "a soak time of zero allows the version at once");
+        assert!(
+            is_allowed(&soaking.soaked_versions(Duration::ZERO, at(0)), "1"),
+            "a soak time of zero allows the version at once"
+        );
     }
 
     #[test]
     fn a_halted_canary_group_allows_nothing() {
-        let ripe = Ripe::halted("app-2 does not start (canary-1)".into());
-        let said = ripe.objection("canary", "a:all", "1").unwrap().to_string();
-        assert_eq!(said, "canary is halted: app-2 does not start (canary-1)");
+        let soaked = SoakedVersions::halted("app-2 does not start (canary-1)".into());
+        let message = soaked.keep_back_reason("canary", "a:all", "1").unwrap().to_string();
+        assert_eq!(message, "canary is halted: app-2 does not start (canary-1)");
     }
 
     #[test]
-    fn one_canary_is_enough_and_two_versions_soak_apart() {
-        let mut soaking = Soaking::new("canary");
-        soaking.look([&canary(&[("a:all", "1")])], at(0));
+    fn one_canary_is_enough_and_versions_soak_independently() {
+        let mut soaking = SoakTracker::new("canary");
+        soaking.observe_records([&canary(&[("a:all", "1")])], at(0));
         let two = [canary(&[("a:all", "1")]), canary(&[("a:all", "2")])];
-        soaking.look(&two, at(20));
-        let ripe = soaking.ripe(DAY, at(30));
-        assert!(may(&ripe, "1") && !may(&ripe, "2"));
-        let ripe = soaking.ripe(DAY, at(44));
-        assert!(may(&ripe, "1") && may(&ripe, "2"));
+        soaking.observe_records(&two, at(20));
+        let soaked = soaking.soaked_versions(DAY, at(30));
+        assert!(is_allowed(&soaked, "1") && !is_allowed(&soaked, "2"));
+        let soaked = soaking.soaked_versions(DAY, at(44));
+        assert!(is_allowed(&soaked, "1") && is_allowed(&soaked, "2"));
     }
 
     #[test]
-    fn what_no_canary_has_any_more_starts_over() {
-        let mut soaking = Soaking::new("canary");
-        soaking.look([&canary(&[("a:all", "2")])], at(0));
-        soaking.look([&canary(&[("a:all", "1")])], at(20));
-        assert!(!may(&soaking.ripe(DAY, at(30)), "2"), "version 2 was rolled back");
-        soaking.look([&canary(&[("a:all", "2")])], at(30));
-        assert!(!may(&soaking.ripe(DAY, at(53)), "2"));
-        assert!(may(&soaking.ripe(DAY, at(54)), "2"));
+    fn soak_restarts_for_a_version_that_all_canaries_dropped() {
+        let mut soaking = SoakTracker::new("canary");
+        soaking.observe_records([&canary(&[("a:all", "2")])], at(0));
+        soaking.observe_records([&canary(&[("a:all", "1")])], at(20));
+        assert!(
+            !is_allowed(&soaking.soaked_versions(DAY, at(30)), "2"),
+            "version 2 was rolled back"
+        );
+        soaking.observe_records([&canary(&[("a:all", "2")])], at(30));
+        assert!(!is_allowed(&soaking.soaked_versions(DAY, at(53)), "2"));
+        assert!(is_allowed(&soaking.soaked_versions(DAY, at(54)), "2"));
     }
 
     #[test]
     fn a_clock_that_was_set_back_never_shortens_the_wait() {
-        let mut soaking = Soaking::new("canary");
-        soaking.look([&canary(&[("a:all", "1")])], at(100));
-        soaking.look([&canary(&[("a:all", "1")])], at(10));
-        assert!(!may(&soaking.ripe(DAY, at(33)), "1"));
-        assert!(may(&soaking.ripe(DAY, at(34)), "1"));
-        assert!(!may(&soaking.ripe(Duration::MAX, at(1_000_000)), "1"));
+        let mut soaking = SoakTracker::new("canary");
+        soaking.observe_records([&canary(&[("a:all", "1")])], at(100));
+        soaking.observe_records([&canary(&[("a:all", "1")])], at(10));
+        assert!(!is_allowed(&soaking.soaked_versions(DAY, at(33)), "1"));
+        assert!(is_allowed(&soaking.soaked_versions(DAY, at(34)), "1"));
+        assert!(!is_allowed(&soaking.soaked_versions(Duration::MAX, at(1_000_000)), "1"));
     }
 
     #[test]
-    fn silence_counts_from_the_first_check_without_a_canary() {
-        let mut soaking = Soaking::new("canary");
+    fn canary_silent_verdict_dates_from_the_first_check_without_a_canary() {
+        let mut soaking = SoakTracker::new("canary");
         for (secs, alive, since) in
             [(1, false, Some(1)), (2, false, Some(1)), (3, true, None), (4, false, Some(4))]
         {
-            let verdict = soaking.hear(alive, Timestamp::from_second(secs).unwrap());
+            let verdict = soaking.record_liveness(alive, Timestamp::from_second(secs).unwrap());
             assert_eq!(verdict.map(|verdict| verdict.since.unwrap().as_second()), since);
         }
     }

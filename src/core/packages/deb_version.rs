@@ -5,12 +5,12 @@ use std::cmp::Ordering;
 /// Compares two versions as dpkg does: epoch, upstream, revision.
 #[must_use]
 pub fn compare(a: &str, b: &str) -> Ordering {
-    let (a, b) = (split(a), split(b));
-    let epoch = number(a.0).cmp(&number(b.0));
-    epoch.then_with(|| part(a.1, b.1)).then_with(|| part(a.2, b.2))
+    let (a, b) = (split_version(a), split_version(b));
+    let epoch = numeric_key(a.0).cmp(&numeric_key(b.0));
+    epoch.then_with(|| compare_part(a.1, b.1)).then_with(|| compare_part(a.2, b.2))
 }
 
-fn split(version: &str) -> (&str, &str, &str) {
+fn split_version(version: &str) -> (&str, &str, &str) {
     let (epoch, rest) = version.split_once(':').unwrap_or(("0", version));
     let (upstream, revision) = rest.rsplit_once('-').unwrap_or((rest, ""));
     (epoch, upstream, revision)
@@ -18,11 +18,12 @@ fn split(version: &str) -> (&str, &str, &str) {
 
 /// Compares two upstream versions or two revisions, alternating between runs of non-digits and runs
 /// of digits.
-fn part(mut a: &str, mut b: &str) -> Ordering {
+fn compare_part(mut a: &str, mut b: &str) -> Ordering {
     while !a.is_empty() || !b.is_empty() {
-        let (words_a, words_b) = (take(&mut a, false), take(&mut b, false));
-        let (digits_a, digits_b) = (take(&mut a, true), take(&mut b, true));
-        let order = words(words_a, words_b).then_with(|| number(digits_a).cmp(&number(digits_b)));
+        let (text_a, text_b) = (take_run(&mut a, false), take_run(&mut b, false));
+        let (digits_a, digits_b) = (take_run(&mut a, true), take_run(&mut b, true));
+        let order = compare_non_digits(text_a, text_b)
+            .then_with(|| numeric_key(digits_a).cmp(&numeric_key(digits_b)));
         if order.is_ne() {
             return order;
         }
@@ -30,7 +31,7 @@ fn part(mut a: &str, mut b: &str) -> Ordering {
     Ordering::Equal
 }
 
-fn take<'a>(text: &mut &'a str, digits: bool) -> &'a str {
+fn take_run<'a>(text: &mut &'a str, digits: bool) -> &'a str {
     let end = text.find(|c: char| c.is_ascii_digit() != digits).unwrap_or(text.len());
     let (head, tail) = text.split_at(end);
     *text = tail;
@@ -38,14 +39,14 @@ fn take<'a>(text: &mut &'a str, digits: bool) -> &'a str {
 }
 
 /// Returns a sort key that orders digit strings of any length by numeric value.
-fn number(digits: &str) -> (usize, &str) {
+fn numeric_key(digits: &str) -> (usize, &str) {
     let digits = digits.trim_start_matches('0');
     (digits.len(), digits)
 }
 
 /// Compares two runs of non-digits: `~` sorts first, then the end of the string, then letters, then
 /// all other characters.
-fn words(a: &str, b: &str) -> Ordering {
+fn compare_non_digits(a: &str, b: &str) -> Ordering {
     let weight = |byte: Option<&u8>| match byte {
         Some(b'~') => -1,
         None => 0,
@@ -64,8 +65,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_older_than_the_next() {
-        let rising = [
+    fn versions_sort_in_dpkg_order() {
+        let ascending = [
             "0~",
             "0",
             "1~~",
@@ -86,15 +87,15 @@ mod tests {
             "1:0",
             "2:0~rc1",
         ];
-        for (i, a) in rising.iter().enumerate() {
-            for (j, b) in rising.iter().enumerate() {
+        for (i, a) in ascending.iter().enumerate() {
+            for (j, b) in ascending.iter().enumerate() {
                 assert_eq!(compare(a, b), i.cmp(&j), "{a} {b}");
             }
         }
     }
 
     #[test]
-    fn the_same_in_other_words_is_equal() {
+    fn different_spellings_of_a_version_are_equal() {
         for (a, b) in [("1", "0:1"), ("1", "1-0"), ("01", "1"), ("1.02", "1.2"), ("", "0")] {
             assert_eq!(compare(a, b), Ordering::Equal, "{a} {b}");
         }

@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::PlanId;
 use crate::container_images::{
-    name::is_same,
-    pull::short,
-    recreate::{self, Journal},
+    name::is_same_reference,
+    pull::short_image_id,
+    recreate::{self, RecreateJournal},
 };
 
 /// Minimum number of hex digits with which an administrator can abbreviate a plan id.
-const LEAST_OF_A_PLAN: usize = 6;
+const MIN_PLAN_ID_PREFIX: usize = 6;
 /// Minimum number of hex digits with which an administrator can abbreviate a container image id.
-const LEAST_OF_AN_IMAGE: usize = 12;
+const MIN_IMAGE_ID_PREFIX: usize = 12;
 
 /// Everything that is denied on this node, except for the denied plans in the agent's own state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub struct Denials {
     /// Denied channel releases, each with its plans that are known to have failed.
     pub releases: BTreeMap<Version, BTreeSet<PlanId>>,
     /// Denied container images.
-    pub images: Vec<recreate::Denied>,
+    pub images: Vec<recreate::DeniedContainerImage>,
     /// Distribution releases that this machine is being upgraded to. None of their packages are
     /// installed.
     #[serde(default)]
@@ -39,15 +39,16 @@ pub struct Denials {
     /// The distribution releases that this machine already uses. Allowing one of them succeeds and
     /// changes nothing.
     #[serde(default)]
-    #[serde(rename = "own")] pub own: BTreeSet<String>,
+    #[serde(rename = "own")]
+    pub current_releases: BTreeSet<String>,
 }
 
 /// The denials that one `rebootctl allow` request lifts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lift {
+pub struct DenialsToLift {
     pub releases: BTreeSet<Version>,
     pub plans: BTreeSet<PlanId>,
-    pub images: Vec<recreate::Denied>,
+    pub images: Vec<recreate::DeniedContainerImage>,
     /// Distribution releases whose upgrade is confirmed as done.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub upgrades: BTreeSet<String>,
@@ -66,19 +67,16 @@ pub enum LiftError {
         "\"{name}\" matches several plans: {}",
         .plans.iter().map(PlanId::as_str).collect::<Vec<_>>().join(", ")
     )]
-    Ambiguous {
-        name: String,
-        plans: Vec<PlanId>,
-    },
+    Ambiguous { name: String, plans: Vec<PlanId> },
     /// Nothing is denied on this node.
     #[error("\"{0}\" is not denied here, nor is anything else")]
     NothingDenied(String),
     /// The name matches none of this node's denials.
-    #[error("\"{name}\" is not denied here; denied: {}", .denied.words().join(", "))]
+    #[error("\"{name}\" is not denied here; denied: {}", .denied.descriptions().join(", "))]
     NotDenied {
         name: String,
         /// All denials on this node, to list them in the message.
-        denied: Box<Lift>,
+        denied: Box<DenialsToLift>,
     },
 }
 
@@ -93,38 +91,57 @@ impl Denials {
     ///
     /// # Errors
     /// If `name` matches no denial, or matches several plans.
-    pub fn named(&self, plans: &BTreeSet<PlanId>, name: &str) -> Result<Lift, LiftError> {
-        let of_releases = self.releases.values().flatten();
-        let meant: BTreeSet<&PlanId> = plans
+    pub fn resolve_name(
+        &self,
+        plans: &BTreeSet<PlanId>,
+        name: &str,
+    ) -> Result<DenialsToLift, LiftError> {
+        let release_plans = self.releases.values().flatten();
+        let matching: BTreeSet<&PlanId> = plans
             .iter()
-            .chain(of_releases)
+            .chain(release_plans)
             .chain(self.rollbacks.keys())
-            .filter(|plan| name.len() >= LEAST_OF_A_PLAN && plan.as_str().starts_with(name))
+            .filter(|plan| name.len() >= MIN_PLAN_ID_PREFIX && plan.as_str().starts_with(name))
             .collect();
-        if meant.len() > 1 {
-            let plans = meant.into_iter().cloned().collect();
+        if matching.len() > 1 {
+            let plans = matching.into_iter().cloned().collect();
             return Err(LiftError::Ambiguous { name: name.to_owned(), plans });
         }
-        let is_meant = |(version, failed): &(&Version, &BTreeSet<PlanId>)| {
-            version.to_string() == name || failed.iter().any(|plan| meant.contains(plan))
+        let is_match = |(version, failed): &(&Version, &BTreeSet<PlanId>)| {
+            version.to_string() == name || failed.iter().any(|plan| matching.contains(plan))
         };
-        let releases: BTreeMap<_, _> = self.releases.iter().filter(is_meant).collect();
-        let meant: BTreeSet<&PlanId> = releases.values().copied().flatten().chain(meant).collect();
-        let rolled_back = meant.iter().filter_map(|plan| self.rollbacks.get(*plan)).flatten();
+        let releases: BTreeMap<_, _> = self.releases.iter().filter(is_match).collect();
+        let matching: BTreeSet<&PlanId> =
+            releases.values().copied().flatten().chain(matching).collect();
+        let rolled_back = matching.iter().filter_map(|plan| self.rollbacks.get(*plan)).flatten();
         let named = self.packages.iter().filter(|package| *package == name);
-        let lift = Lift {
-            plans: meant.iter().copied().filter(|plan| plans.contains(*plan)).cloned().collect(),
+        let lift = DenialsToLift {
+            plans: matching.iter().copied().filter(|plan| plans.contains(*plan)).cloned().collect(),
             releases: releases.keys().copied().cloned().collect(),
-            images: self.images.iter().filter(|image| is_called(image, name)).cloned().collect(),
-            upgrades: self.upgrades.union(&self.own).filter(|own| *own == name).cloned().collect(),
+            images: self
+                .images
+                .iter()
+                .filter(|image| image_matches_name(image, name))
+                .cloned()
+                .collect(),
+            upgrades: self
+                .upgrades
+                .union(&self.current_releases)
+                .filter(|own| *own == name)
+                .cloned()
+                .collect(),
             packages: named.chain(rolled_back).cloned().collect(),
             by: String::new(),
         };
-        if lift == Lift::default() { Err(self.not_denied(plans, name)) } else { Ok(lift) }
+        if lift == DenialsToLift::default() {
+            Err(self.not_denied_error(plans, name))
+        } else {
+            Ok(lift)
+        }
     }
 
-    fn not_denied(&self, plans: &BTreeSet<PlanId>, name: &str) -> LiftError {
-        let all = Lift {
+    fn not_denied_error(&self, plans: &BTreeSet<PlanId>, name: &str) -> LiftError {
+        let all = DenialsToLift {
             releases: self.releases.keys().cloned().collect(),
             plans: plans.clone(),
             images: self.images.clone(),
@@ -133,7 +150,7 @@ impl Denials {
             by: String::new(),
         };
         let name = name.to_owned();
-        if all == Lift::default() {
+        if all == DenialsToLift::default() {
             LiftError::NothingDenied(name)
         } else {
             LiftError::NotDenied { name, denied: Box::new(all) }
@@ -141,23 +158,23 @@ impl Denials {
     }
 }
 
-fn is_called(image: &recreate::Denied, name: &str) -> bool {
+fn image_matches_name(image: &recreate::DeniedContainerImage, name: &str) -> bool {
     let digits = |id| str::strip_prefix(id, "sha256:").unwrap_or(id);
     let by_id =
-        digits(name).len() >= LEAST_OF_AN_IMAGE && digits(&image.id).starts_with(digits(name));
-    is_same(&image.reference, name) || by_id
+        digits(name).len() >= MIN_IMAGE_ID_PREFIX && digits(&image.id).starts_with(digits(name));
+    is_same_reference(&image.reference, name) || by_id
 }
 
-impl Lift {
+impl DenialsToLift {
     /// Describes each denial for display: `release 2.0.0`, `plan 0123456789ab`, `image web:1
     /// (docker, 0123456789ab)`, `the upgrade to trixie`.
     #[must_use]
-    pub fn words(&self) -> Vec<String> {
+    pub fn descriptions(&self) -> Vec<String> {
         let releases = self.releases.iter().map(|version| format!("release {version}"));
         let plans = self.plans.iter().map(|plan| format!("plan {}", plan.short()));
         let images = self.images.iter().map(|image| {
-            let recreate::Denied { engine, reference, id, .. } = image;
-            format!("image {reference} ({engine}, {})", short(id))
+            let recreate::DeniedContainerImage { engine, reference, id, .. } = image;
+            format!("image {reference} ({engine}, {})", short_image_id(id))
         });
         let upgrades = self.upgrades.iter().map(|codename| format!("the upgrade to {codename}"));
         let packages = self.packages.iter().map(|package| format!("package {package}"));
@@ -166,7 +183,7 @@ impl Lift {
 
     /// Removes the selected container images from the denied images in `journal`. Returns whether
     /// any was removed.
-    pub fn lift_images(&self, journal: &mut Journal) -> bool {
+    pub fn lift_images(&self, journal: &mut RecreateJournal) -> bool {
         let before = journal.denied.len();
         journal.denied.retain(|image| !self.images.contains(image));
         before != journal.denied.len()
@@ -182,8 +199,8 @@ mod tests {
         PlanId::parse(&format!("{digits:0<64}")).unwrap()
     }
 
-    fn image(reference: &str, digits: &str) -> recreate::Denied {
-        recreate::Denied {
+    fn image(reference: &str, digits: &str) -> recreate::DeniedContainerImage {
+        recreate::DeniedContainerImage {
             engine: Engine::Docker,
             reference: reference.to_owned(),
             id: format!("sha256:{digits:0<64}"),
@@ -201,16 +218,26 @@ mod tests {
         let (upgrades, own) = (["trixie".to_owned()].into(), ["bookworm".to_owned()].into());
         let packages = ["lab-app".to_owned()].into();
         let rollbacks = [(plan("dddddd"), ["lab-app".to_owned()].into())].into();
-        (Denials { releases: releases.into(), images, upgrades, packages, rollbacks, own }, plans)
+        (
+            Denials {
+                releases: releases.into(),
+                images,
+                upgrades,
+                packages,
+                rollbacks,
+                current_releases: own,
+            },
+            plans,
+        )
     }
 
     fn lifted(name: &str) -> Vec<String> {
         let (denials, plans) = denials();
-        denials.named(&plans, name).unwrap().words()
+        denials.resolve_name(&plans, name).unwrap().descriptions()
     }
 
     #[test]
-    fn a_release_goes_with_its_plans_and_a_plan_with_its_release() {
+    fn a_release_and_its_plans_are_lifted_together() {
         let both = ["release 1.0.0", "plan aaaaaa100000"];
         assert_eq!(lifted("1.0.0"), both);
         assert_eq!(lifted("aaaaaa1"), both);
@@ -220,20 +247,20 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_meant_by_its_name_or_by_its_id() {
+    fn an_image_is_matched_by_reference_or_id() {
         let web = ["image web:1 (docker, 0123456789ab)"];
         for name in ["web:1", "0123456789ab", "sha256:0123456789ab0"] {
             assert_eq!(lifted(name), web, "{name}");
         }
         let (denials, plans) = denials();
-        let lift = denials.named(&plans, "web:1").unwrap();
-        let mut journal = Journal { denied: denials.images, ..Journal::default() };
+        let lift = denials.resolve_name(&plans, "web:1").unwrap();
+        let mut journal = RecreateJournal { denied: denials.images, ..RecreateJournal::default() };
         assert!(lift.lift_images(&mut journal) && !lift.lift_images(&mut journal));
         assert_eq!(journal.denied, [image("db:1", "0123456789ac")]);
     }
 
     #[test]
-    fn an_upgrade_is_meant_by_its_codename_also_when_it_was_allowed_before() {
+    fn an_upgrade_is_matched_by_codename_even_if_already_allowed() {
         assert_eq!(lifted("trixie"), ["the upgrade to trixie"]);
         assert_eq!(lifted("bookworm"), ["the upgrade to bookworm"]);
         assert_eq!(lifted("lab-app"), ["package lab-app"]);
@@ -241,9 +268,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_denied_is_refused_with_all_that_is() {
+    fn an_unknown_name_is_an_error_that_lists_all_denials() {
         let (denials, plans) = denials();
-        let refused = |name: &str| denials.named(&plans, name).unwrap_err().to_string();
+        let refused = |name: &str| denials.resolve_name(&plans, name).unwrap_err().to_string();
         let both = [plan("aaaaaa1"), plan("aaaaaa2")].map(String::from).join(", ");
         assert_eq!(refused("aaaaaa"), format!("\"aaaaaa\" matches several plans: {both}"));
         let all = "denied: release 1.0.0, release 2.0.0, plan aaaaaa100000, plan aaaaaa200000, \
@@ -252,7 +279,8 @@ mod tests {
         for name in ["bbbbb", "3.0.0", "web:2", "0123456789", ""] {
             assert_eq!(refused(name), format!("\"{name}\" is not denied here; {all}"));
         }
-        let nothing = Denials::default().named(&BTreeSet::new(), "web").unwrap_err().to_string();
+        let nothing =
+            Denials::default().resolve_name(&BTreeSet::new(), "web").unwrap_err().to_string();
         assert_eq!(nothing, "\"web\" is not denied here, nor is anything else");
     }
 }

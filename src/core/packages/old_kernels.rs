@@ -5,17 +5,18 @@
 /// Returns the packages in `unneeded` that belong to a kernel that is not in `kept`. `kept` holds
 /// kernel releases as `uname -r` prints them.
 #[must_use]
-pub fn going(unneeded: &[String], kept: &[String]) -> Vec<String> {
-    let goes = |name: &&String| {
-        release_of(name).is_some_and(|release| !kept.iter().any(|kept| is_of(release, kept)))
+pub fn removable_kernel_packages(unneeded: &[String], kept: &[String]) -> Vec<String> {
+    let is_removable = |name: &&String| {
+        kernel_release_in_name(name)
+            .is_some_and(|release| !kept.iter().any(|kept| is_same_kernel(release, kept)))
     };
-    unneeded.iter().filter(goes).cloned().collect()
+    unneeded.iter().filter(is_removable).cloned().collect()
 }
 
 /// Extracts the kernel release from a package name: `6.8.0-51-generic` from
 /// `linux-modules-6.8.0-51-generic`, or `6.8.0-51` from headers that several kernels share. Returns
 /// `None` for names such as `linux-image-generic` and `linux-libc-dev`.
-fn release_of(package: &str) -> Option<&str> {
+fn kernel_release_in_name(package: &str) -> Option<&str> {
     let name = package.split(':').next().unwrap_or(package);
     let mut rest = name.strip_prefix("linux-")?;
     loop {
@@ -29,7 +30,7 @@ fn release_of(package: &str) -> Option<&str> {
 }
 
 /// Returns whether two kernel releases are equal, or one extends the other with a `-` suffix.
-fn is_of(release: &str, kernel: &str) -> bool {
+fn is_same_kernel(release: &str, kernel: &str) -> bool {
     let begins = |long: &str, short: &str| {
         long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
     };
@@ -39,7 +40,7 @@ fn is_of(release: &str, kernel: &str) -> bool {
 /// Returns the updated list of known good kernels: `running` first, then the most recent other
 /// entry of `before`.
 #[must_use]
-pub fn worked(before: &[String], running: &str) -> Vec<String> {
+pub fn known_good_kernels(before: &[String], running: &str) -> Vec<String> {
     let others = before.iter().filter(|release| *release != running).take(1);
     std::iter::once(running.to_owned()).chain(others.cloned()).collect()
 }
@@ -48,13 +49,13 @@ pub fn worked(before: &[String], running: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn texts(names: &[&str]) -> Vec<String> {
+    fn strings(names: &[&str]) -> Vec<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
     #[test]
-    fn only_what_belongs_to_a_kernel_goes_and_never_to_one_that_is_kept() {
-        let unneeded = texts(&[
+    fn only_packages_of_kernels_that_are_not_kept_are_removable() {
+        let unneeded = strings(&[
             "linux-image-6.8.0-51-generic",
             "linux-image-unsigned-6.8.0-51-generic:amd64",
             "linux-main-modules-zfs-6.8.0-51-generic",
@@ -78,13 +79,13 @@ mod tests {
             "libssl3",
             "zfs-6.8.0-51-generic",
         ]);
-        let kept = texts(&["6.8.0-52-generic", "6.8.0-53-generic"]);
-        assert_eq!(going(&unneeded, &kept), unneeded[..8]);
+        let kept = strings(&["6.8.0-52-generic", "6.8.0-53-generic"]);
+        assert_eq!(removable_kernel_packages(&unneeded, &kept), unneeded[..8]);
     }
 
     #[test]
     fn the_kernel_that_worked_before_the_running_one_is_remembered() {
-        let after = |before: &[&str], running| worked(&texts(before), running);
+        let after = |before: &[&str], running| known_good_kernels(&strings(before), running);
         assert_eq!(after(&[], "1"), ["1"]);
         assert_eq!(after(&["1"], "2"), ["2", "1"]);
         assert_eq!(after(&["2", "1"], "2"), ["2", "1"]);

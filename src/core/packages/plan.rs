@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::choice::objection::{KeptBack, Objection};
+use super::choice::kept_back::{KeepBackReason, KeptBack};
 use crate::digest::{hex, is_sha256};
 
 /// Identity of a plan: the SHA-256 of its canonical set, 64 lower-case hex digits.
@@ -25,7 +25,7 @@ pub struct BadPlanId(String);
 impl PlanId {
     /// Computes the id of a set of package changes and removals. Their order does not matter.
     #[must_use]
-    pub fn of(packages: &[PackageChange], removes: &[Removal]) -> Self {
+    pub fn from_packages(packages: &[PackageChange], removes: &[Removal]) -> Self {
         let changes =
             packages.iter().map(|p| format!("{}:{}={} {}\n", p.name, p.arch, p.to, p.sha256));
         let removes = removes.iter().map(|p| format!("{}:{}-{}\n", p.name, p.arch, p.version));
@@ -40,7 +40,7 @@ impl PlanId {
 
     /// Computes the id of a plan that installs a system image.
     #[must_use]
-    pub fn of_image(image: &SystemImage) -> Self {
+    pub fn from_image(image: &SystemImage) -> Self {
         let SystemImage { version, sha256, size } = image;
         Self(hex(&Sha256::digest(format!("image {version} {sha256} {size}\n"))))
     }
@@ -137,7 +137,7 @@ impl fmt::Display for Removal {
 
 /// Why a package is in a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum InclusionReason {
     /// The new version comes from a security archive.
     Security,
     /// The new version is an ordinary update.
@@ -146,10 +146,10 @@ pub enum Why {
     Needed,
 }
 
-impl Why {
+impl InclusionReason {
     /// Returns the name of the reason as it is shown to users.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Security => "security",
             Self::Update => "update",
@@ -162,20 +162,20 @@ impl PackageChange {
     /// Returns why the package is in the plan. Debian's and Ubuntu's security archives are
     /// recognized by "security" in their names.
     #[must_use]
-    pub fn why(&self) -> Why {
+    pub fn inclusion_reason(&self) -> InclusionReason {
         if self.from.is_none() {
-            Why::Needed
+            InclusionReason::Needed
         } else if self.origin.to_ascii_lowercase().contains("security") {
-            Why::Security
+            InclusionReason::Security
         } else {
-            Why::Update
+            InclusionReason::Update
         }
     }
 
     /// Returns whether updating this package probably needs a reboot (see [`in_use_until_reboot`]).
     /// This is only a forecast for display: after the update, the reboot evidence decides.
     #[must_use]
-    pub fn asks_for_reboot(&self) -> bool {
+    pub fn likely_needs_reboot(&self) -> bool {
         in_use_until_reboot(&self.name)
     }
 }
@@ -184,15 +184,15 @@ impl PackageChange {
 /// kernels, microcode, libc, systemd and D-Bus, by their Debian or Fedora names.
 #[must_use]
 pub fn in_use_until_reboot(name: &str) -> bool {
-    let every_process =
+    let is_core_component =
         ["libc6", "glibc", "systemd", "dbus", "dbus-broker", "dbus-daemon"].contains(&name);
-    every_process || is_of_the_machine(name)
+    is_core_component || is_kernel_or_microcode(name)
 }
 
 /// Returns whether `name` is a kernel or microcode package. A container uses its host's kernel and
 /// microcode instead.
 #[must_use]
-pub fn is_of_the_machine(name: &str) -> bool {
+pub fn is_kernel_or_microcode(name: &str) -> bool {
     let kernel = name.strip_prefix("linux-image-");
     kernel.is_some_and(|rest| rest.contains(|c: char| c.is_ascii_digit()))
         || name.ends_with("-microcode")
@@ -230,7 +230,7 @@ pub struct Plan {
 impl Plan {
     /// Lists every package of the plan as kept back for the reason `why`.
     #[must_use]
-    pub fn kept_back(&self, why: &Objection) -> Vec<KeptBack> {
+    pub fn kept_back(&self, why: &KeepBackReason) -> Vec<KeptBack> {
         let kept = |package: &PackageChange| KeptBack {
             name: package.name.clone(),
             arch: package.arch.clone(),
@@ -249,38 +249,43 @@ impl Plan {
             return None;
         }
         packages.sort_by(|a, b| (&a.name, &a.arch).cmp(&(&b.name, &b.arch)));
-        Some(Self { id: PlanId::of(&packages, &[]), packages, removes: Vec::new(), image: None })
+        Some(Self {
+            id: PlanId::from_packages(&packages, &[]),
+            packages,
+            removes: Vec::new(),
+            image: None,
+        })
     }
 
     /// Creates a plan that installs a system image.
     #[must_use]
-    pub fn of_image(image: SystemImage) -> Self {
-        let id = PlanId::of_image(&image);
+    pub fn from_image(image: SystemImage) -> Self {
+        let id = PlanId::from_image(&image);
         Self { id, packages: Vec::new(), removes: Vec::new(), image: Some(Box::new(image)) }
     }
 
     /// Returns whether the plan's id matches its contents. A plan with both an image and packages
     /// is never valid.
     #[must_use]
-    pub fn is_itself(&self) -> bool {
+    pub fn has_valid_id(&self) -> bool {
         let id = match &self.image {
-            None => PlanId::of(&self.packages, &self.removes),
+            None => PlanId::from_packages(&self.packages, &self.removes),
             Some(_) if !self.packages.is_empty() || !self.removes.is_empty() => return false,
-            Some(image) => PlanId::of_image(image),
+            Some(image) => PlanId::from_image(image),
         };
         id == self.id
     }
 
     /// Sets the packages that the plan removes, and recomputes its id.
     #[must_use]
-    pub fn removing(self, mut removes: Vec<Removal>) -> Self {
+    pub fn with_removals(self, mut removes: Vec<Removal>) -> Self {
         removes.sort();
-        Self { id: PlanId::of(&self.packages, &removes), removes, ..self }
+        Self { id: PlanId::from_packages(&self.packages, &removes), removes, ..self }
     }
 
     /// Summarizes the plan for display: `3 package(s)`, `image 2026.11.3`.
     #[must_use]
-    pub fn in_short(&self) -> String {
+    pub fn summary(&self) -> String {
         match &self.image {
             Some(image) => format!("image {}", image.version),
             None => format!("{} package(s)", self.packages.len()),
@@ -289,15 +294,15 @@ impl Plan {
 
     /// Returns the names of the plan's packages that make a reboot likely.
     #[must_use]
-    pub fn reboot_expected(&self) -> Vec<&str> {
-        let asking = self.packages.iter().filter(|package| package.asks_for_reboot());
-        asking.map(|package| package.name.as_str()).collect()
+    pub fn packages_needing_reboot(&self) -> Vec<&str> {
+        let needing_reboot = self.packages.iter().filter(|package| package.likely_needs_reboot());
+        needing_reboot.map(|package| package.name.as_str()).collect()
     }
 
     /// Returns the plan's first boot loader package. Such packages write outside the root file
     /// system, for example to the boot sector or the EFI system partition.
     #[must_use]
-    pub fn boot_loader(&self) -> Option<&str> {
+    pub fn boot_loader_package(&self) -> Option<&str> {
         const LOADERS: [&str; 12] = [
             "grub",
             "shim",
@@ -318,9 +323,9 @@ impl Plan {
 
     /// Returns the plan's first kernel or microcode package. Such packages change files in `/boot`.
     #[must_use]
-    pub fn kernel(&self) -> Option<&str> {
+    pub fn kernel_package(&self) -> Option<&str> {
         let mut names = self.packages.iter().map(|package| package.name.as_str());
-        names.find(|name| is_of_the_machine(name))
+        names.find(|name| is_kernel_or_microcode(name))
     }
 
     /// Returns the total download size of the plan in bytes.
@@ -361,20 +366,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_of_an_image_is_named_by_all_of_it_and_has_nothing_else() {
+    fn an_image_plan_id_covers_every_field_and_excludes_packages() {
         let image = SystemImage { version: "12.9".to_owned(), sha256: "0f".repeat(32), size: 1 };
-        let plan = Plan::of_image(image.clone());
-        assert!(plan.is_itself());
+        let plan = Plan::from_image(image.clone());
+        assert!(plan.has_valid_id());
         for other in [
             SystemImage { version: "12.8".to_owned(), ..image.clone() },
             SystemImage { sha256: "1f".repeat(32), ..image.clone() },
             SystemImage { size: 2, ..image },
         ] {
             let changed = Plan { image: Some(Box::new(other)), ..plan.clone() };
-            assert_ne!(changed.id, PlanId::of(&[], &[]));
-            assert!(!changed.is_itself(), "{changed:?}");
+            assert_ne!(changed.id, PlanId::from_packages(&[], &[]));
+            assert!(!changed.has_valid_id(), "{changed:?}");
         }
         let removed = Removal { name: "a".into(), arch: "all".into(), version: "1".into() };
-        assert!(!Plan { removes: vec![removed], ..plan }.is_itself());
+        assert!(!Plan { removes: vec![removed], ..plan }.has_valid_id());
     }
 }

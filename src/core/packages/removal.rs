@@ -1,11 +1,11 @@
 //! Decides whether an update may remove an installed package.
 
-use super::choice::Rules;
+use super::choice::SelectionRules;
 use crate::glob::any_matches;
 
 /// An installed package that an update would remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Removable {
+pub struct RemovalCandidate {
     /// Package name, without architecture.
     pub name: String,
     /// The package is marked `Essential` or `Protected`.
@@ -13,7 +13,7 @@ pub struct Removable {
     /// The administrator has put the package on hold.
     pub held: bool,
     /// The package is part of the running kernel.
-    pub runs: bool,
+    pub is_running_kernel: bool,
 }
 
 /// Why a package must not be removed. The message is printed after the package's name.
@@ -44,18 +44,21 @@ pub enum RemovalObstacle {
 
 /// Returns why `package` must not be removed, or `None` if it may be.
 #[must_use]
-pub fn objection(rules: &Rules, package: &Removable) -> Option<RemovalObstacle> {
-    let named = |globs: &[String]| any_matches(globs, &package.name);
-    let against = [
+pub fn removal_obstacle(
+    rules: &SelectionRules,
+    package: &RemovalCandidate,
+) -> Option<RemovalObstacle> {
+    let matches_any = |globs: &[String]| any_matches(globs, &package.name);
+    let obstacles = [
         (!rules.removals, RemovalObstacle::Refused),
         (package.essential, RemovalObstacle::Essential),
         (package.held, RemovalObstacle::Held),
-        (package.runs, RemovalObstacle::RunningKernel),
+        (package.is_running_kernel, RemovalObstacle::RunningKernel),
         (package.name == "lockkeeper", RemovalObstacle::Lockkeeper),
-        (named(&rules.deny), RemovalObstacle::Denied),
-        (!rules.allow.is_empty() && !named(&rules.allow), RemovalObstacle::NotAllowed),
+        (matches_any(&rules.deny), RemovalObstacle::Denied),
+        (!rules.allow.is_empty() && !matches_any(&rules.allow), RemovalObstacle::NotAllowed),
     ];
-    against.into_iter().find_map(|(applies, why)| applies.then_some(why))
+    obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))
 }
 
 #[cfg(test)]
@@ -64,26 +67,37 @@ mod tests {
     use crate::packages::choice::{Distribution, Origins};
 
     #[test]
-    fn what_a_machine_or_its_admin_needs_stays() {
-        let mut rules = Rules::of(&Origins::All, Distribution::default()).unwrap();
-        let old = Removable { name: "old".into(), essential: false, held: false, runs: false };
-        assert_eq!(objection(&rules, &old), Some(RemovalObstacle::Refused));
+    fn essential_held_and_denied_packages_are_not_removable() {
+        let mut rules = SelectionRules::new(&Origins::All, Distribution::default()).unwrap();
+        let old = RemovalCandidate {
+            name: "old".into(),
+            essential: false,
+            held: false,
+            is_running_kernel: false,
+        };
+        assert_eq!(removal_obstacle(&rules, &old), Some(RemovalObstacle::Refused));
         rules.removals = true;
-        assert_eq!(objection(&rules, &old), None);
+        assert_eq!(removal_obstacle(&rules, &old), None);
         for (package, why) in [
-            (Removable { essential: true, ..old.clone() }, RemovalObstacle::Essential),
-            (Removable { held: true, ..old.clone() }, RemovalObstacle::Held),
-            (Removable { runs: true, ..old.clone() }, RemovalObstacle::RunningKernel),
-            (Removable { name: "lockkeeper".into(), ..old.clone() }, RemovalObstacle::Lockkeeper),
+            (RemovalCandidate { essential: true, ..old.clone() }, RemovalObstacle::Essential),
+            (RemovalCandidate { held: true, ..old.clone() }, RemovalObstacle::Held),
+            (
+                RemovalCandidate { is_running_kernel: true, ..old.clone() },
+                RemovalObstacle::RunningKernel,
+            ),
+            (
+                RemovalCandidate { name: "lockkeeper".into(), ..old.clone() },
+                RemovalObstacle::Lockkeeper,
+            ),
         ] {
-            assert_eq!(objection(&rules, &package), Some(why));
+            assert_eq!(removal_obstacle(&rules, &package), Some(why));
         }
         rules.deny = vec!["o*".into()];
-        assert_eq!(objection(&rules, &old), Some(RemovalObstacle::Denied));
+        assert_eq!(removal_obstacle(&rules, &old), Some(RemovalObstacle::Denied));
         rules.deny = vec![];
         rules.allow = vec!["new".into()];
-        assert_eq!(objection(&rules, &old), Some(RemovalObstacle::NotAllowed));
+        assert_eq!(removal_obstacle(&rules, &old), Some(RemovalObstacle::NotAllowed));
         rules.allow.push("old".into());
-        assert_eq!(objection(&rules, &old), None);
+        assert_eq!(removal_obstacle(&rules, &old), None);
     }
 }

@@ -5,29 +5,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cycle::{
-        blocker::{Blocker, Kind},
-        verdict::{Verdict, Word},
+        blocker::{Blocker, BlockerKind},
+        verdict::{Verdict, VerdictCode},
     },
     workloads::health::Evidence,
 };
 
 /// Maximum number of packages that one message lists by name.
-const NAMED: usize = 5;
+const MAX_LISTED_PACKAGES: usize = 5;
 
 /// The executor's report on running and interrupted package operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Unfinished {
+pub struct UnfinishedPackages {
     /// The package manager that is running now, as a sentence: `dpkg (pid 812) holds
     /// /var/lib/dpkg/lock`.
     #[serde(default)]
-    #[serde(rename = "at_work")] pub at_work: Option<String>,
+    #[serde(rename = "at_work")]
+    pub lock_holder: Option<String>,
     /// Half-installed packages, one sentence each: `lab-a 2.0 is half-configured`.
     #[serde(default)]
     pub broken: Vec<String>,
     /// Packages that were already half installed before the last boot, and so do not prevent
     /// booting.
     #[serde(default)]
-    #[serde(rename = "outlived")] pub outlived: Vec<String>,
+    #[serde(rename = "outlived")]
+    pub broken_before_boot: Vec<String>,
     /// Seconds since a program other than lockkeeper changed packages. `None` if there was no
     /// recent change.
     #[serde(default)]
@@ -44,7 +46,7 @@ pub enum RebootObstacle {
     #[error("{0}")]
     Busy(String),
     /// Packages are half installed: [`UnfinishedPackages::broken`].
-    #[error("{}", to_finish(.0))]
+    #[error("{}", half_installed_message(.0))]
     Broken(Vec<String>),
 }
 
@@ -57,30 +59,30 @@ pub enum BrokenPackages {
     Repair,
 }
 
-impl Unfinished {
+impl UnfinishedPackages {
     /// Returns why the state of the packages forbids any reboot now, regardless of who requested
     /// it.
     #[must_use]
-    pub fn against_reboot(&self) -> Option<RebootObstacle> {
+    pub fn reboot_obstacle(&self) -> Option<RebootObstacle> {
         let broken =
             || (!self.broken.is_empty()).then(|| RebootObstacle::Broken(self.broken.clone()));
-        self.at_work.clone().map(RebootObstacle::Busy).or_else(broken)
+        self.lock_holder.clone().map(RebootObstacle::Busy).or_else(broken)
     }
 
     /// Returns the package-related blockers to check before a cycle disturbs the node.
     #[must_use]
     pub fn blockers(&self, broken: BrokenPackages) -> [Blocker; 3] {
-        let seen = |kind, reason: Option<String>| {
+        let blocker = |kind, reason: Option<String>| {
             let yes = |reason| Evidence::Yes { reasons: vec![reason] };
             Blocker::new(kind, reason.map_or(Evidence::No, yes))
         };
         let changed = self.changed.map(|secs| format!("packages were changed {secs} s ago"));
         let blocks = broken == BrokenPackages::Block && !self.broken.is_empty();
-        let broken = blocks.then(|| to_finish(&self.broken));
+        let broken = blocks.then(|| half_installed_message(&self.broken));
         [
-            seen(Kind::PackagesAtWork, self.at_work.clone()),
-            seen(Kind::PackagesBroken, broken),
-            seen(Kind::PackagesChanged, changed),
+            blocker(BlockerKind::PackagesAtWork, self.lock_holder.clone()),
+            blocker(BlockerKind::PackagesBroken, broken),
+            blocker(BlockerKind::PackagesChanged, changed),
         ]
     }
 
@@ -88,47 +90,49 @@ impl Unfinished {
     /// manager is running, because they are expected then.
     #[must_use]
     pub fn verdict(&self) -> Option<Verdict> {
-        let all: Vec<String> = self.broken.iter().chain(&self.outlived).cloned().collect();
-        let counts = self.at_work.is_none() && !all.is_empty();
-        counts.then(|| Verdict::new(Word::PackagesBroken, to_finish(&all)))
+        let all: Vec<String> =
+            self.broken.iter().chain(&self.broken_before_boot).cloned().collect();
+        let should_report = self.lock_holder.is_none() && !all.is_empty();
+        should_report
+            .then(|| Verdict::new(VerdictCode::PackagesBroken, half_installed_message(&all)))
     }
 }
 
 /// Tracks which half-installed packages the next cycle should repair, and which repairs were
 /// already attempted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Repairs {
+pub struct RepairTracker {
     /// The packages that were half installed at the last inspection.
     broken: Vec<String>,
     /// The packages that were half installed before the last repair. Each is repaired only once.
     tried: Vec<String>,
 }
 
-impl Repairs {
+impl RepairTracker {
     /// Records the latest report on half-installed packages, unless a package manager is running.
-    pub(crate) fn see(&mut self, seen: &Unfinished) {
-        if seen.at_work.is_none() {
-            self.broken.clone_from(&seen.broken);
-            self.tried.retain(|tried| seen.broken.contains(tried));
+    pub(crate) fn observe_packages(&mut self, report: &UnfinishedPackages) {
+        if report.lock_holder.is_none() {
+            self.broken.clone_from(&report.broken);
+            self.tried.retain(|tried| report.broken.contains(tried));
         }
     }
 
     /// Returns whether a package is half installed and no repair of it has been attempted.
     #[must_use]
-    pub(crate) fn are_due(&self) -> bool {
+    pub(crate) fn is_repair_due(&self) -> bool {
         self.broken.iter().any(|broken| !self.tried.contains(broken))
     }
 
     /// Records that a repair was attempted, whether or not it succeeded.
-    pub fn made(&mut self) {
+    pub fn record_attempt(&mut self) {
         self.tried.clone_from(&self.broken);
     }
 }
 
-fn to_finish(broken: &[String]) -> String {
-    let more = broken.len().saturating_sub(NAMED);
+fn half_installed_message(broken: &[String]) -> String {
+    let more = broken.len().saturating_sub(MAX_LISTED_PACKAGES);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    let named = &broken[..broken.len().min(NAMED)];
+    let named = &broken[..broken.len().min(MAX_LISTED_PACKAGES)];
     format!(
         "packages are not completely installed: {}{more} (finish it as root: `dpkg --configure -a`, and \
          `apt-get --fix-broken install` where that is not enough)",
@@ -141,23 +145,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_at_work_is_named_first_and_then_what_is_broken_with_what_to_type() {
+    fn a_running_package_manager_takes_precedence_over_broken_packages() {
         let broken: Vec<String> = (0..7).map(|n| format!("lab-{n} 2 is unpacked")).collect();
-        let seen = Unfinished { broken, ..Unfinished::default() };
-        let said = seen.against_reboot().unwrap().to_string();
-        assert!(said.contains("lab-4 2 is unpacked and 2 more"), "{said}");
-        assert!(said.contains("`dpkg --configure -a`"), "{said}");
+        let seen = UnfinishedPackages { broken, ..UnfinishedPackages::default() };
+        let message = seen.reboot_obstacle().unwrap().to_string();
+        assert!(message.contains("lab-4 2 is unpacked and 2 more"), "{message}");
+        assert!(message.contains("`dpkg --configure -a`"), "{message}");
         let busy = "dpkg (pid 8) holds /var/lib/dpkg/lock".to_owned();
-        let seen = Unfinished { at_work: Some(busy.clone()), ..seen };
-        assert_eq!(seen.against_reboot(), Some(RebootObstacle::Busy(busy)));
+        let seen = UnfinishedPackages { lock_holder: Some(busy.clone()), ..seen };
+        assert_eq!(seen.reboot_obstacle(), Some(RebootObstacle::Busy(busy)));
         assert_eq!(seen.verdict(), None);
     }
 
     #[test]
-    fn what_the_machine_has_started_with_is_told_and_forbids_nothing() {
+    fn packages_broken_before_the_boot_are_reported_but_do_not_block() {
         let outlived = vec!["gone-tool 1 is half-configured".to_owned()];
-        let seen = Unfinished { outlived, ..Unfinished::default() };
-        assert_eq!(seen.against_reboot(), None);
+        let seen =
+            UnfinishedPackages { broken_before_boot: outlived, ..UnfinishedPackages::default() };
+        assert_eq!(seen.reboot_obstacle(), None);
         assert!(
             seen.blockers(BrokenPackages::Block)
                 .iter()

@@ -14,17 +14,18 @@ pub const SCHEMA: u32 = 2;
 /// once the result is known.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredKexecHistory")]
-pub struct Note {
+pub struct KexecHistory {
     schema: u32,
     /// The latest kexec request. It is kept until the next boot shows its result.
-    #[serde(rename = "asked")] asked: Option<Asked>,
+    #[serde(rename = "asked")]
+    pending: Option<KexecRequest>,
     /// The paths of kernels that failed to boot through kexec.
     failed: BTreeSet<String>,
 }
 
 /// A requested kexec reboot whose result is not known yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Asked {
+struct KexecRequest {
     /// The kernel's boot id at the time of the request.
     boot: BootId,
     /// The path of the kernel to boot.
@@ -38,26 +39,30 @@ struct Asked {
 /// pending or failed.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Stored {
-    Second { asked: Option<Asked>, failed: BTreeSet<String> },
-    First { boot: BootId, kernel: String, failed: bool },
+enum StoredKexecHistory {
+    V2 { asked: Option<KexecRequest>, failed: BTreeSet<String> },
+    V1 { boot: BootId, kernel: String, failed: bool },
 }
 
-impl From<Stored> for Note {
-    fn from(stored: Stored) -> Self {
+impl From<StoredKexecHistory> for KexecHistory {
+    fn from(stored: StoredKexecHistory) -> Self {
         match stored {
-            Stored::Second { asked, failed } => Self { schema: SCHEMA, asked, failed },
-            Stored::First { kernel, failed: true, .. } => {
+            StoredKexecHistory::V2 { asked, failed } => {
+                Self { schema: SCHEMA, pending: asked, failed }
+            }
+            StoredKexecHistory::V1 { kernel, failed: true, .. } => {
                 Self { failed: BTreeSet::from([kernel]), ..Self::default() }
             }
-            Stored::First { boot, kernel, failed: false } => Self::default().asking(boot, kernel),
+            StoredKexecHistory::V1 { boot, kernel, failed: false } => {
+                Self::default().with_request(boot, kernel)
+            }
         }
     }
 }
 
-impl Default for Note {
+impl Default for KexecHistory {
     fn default() -> Self {
-        Self { schema: SCHEMA, asked: None, failed: BTreeSet::new() }
+        Self { schema: SCHEMA, pending: None, failed: BTreeSet::new() }
     }
 }
 
@@ -81,40 +86,40 @@ pub enum StartedBy {
     Kexec,
 }
 
-impl Note {
+impl KexecHistory {
     /// Returns whether the history has neither a pending request nor a failed kernel.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.asked.is_none() && self.failed.is_empty()
+        self.pending.is_none() && self.failed.is_empty()
     }
 
     /// Records that `kernel` is about to be loaded for kexec during `boot`.
     #[must_use]
-    pub fn asking(self, boot: BootId, kernel: String) -> Self {
-        Self { asked: Some(Asked { boot, kernel, withdrawn: false }), ..self }
+    pub fn with_request(self, boot: BootId, kernel: String) -> Self {
+        Self { pending: Some(KexecRequest { boot, kernel, withdrawn: false }), ..self }
     }
 
     /// Resolves a kexec request from an earlier boot. Its kernel counts as failed if the current
     /// boot did not come through kexec, unless the request was withdrawn.
     #[must_use]
-    pub fn seen_from(mut self, now: &BootId, started_by: StartedBy) -> Self {
-        let over = self.asked.take_if(|asked| asked.boot != *now);
-        let failed = over.filter(|asked| !asked.withdrawn && started_by != StartedBy::Kexec);
+    pub fn resolve_request(mut self, current_boot: &BootId, started_by: StartedBy) -> Self {
+        let finished = self.pending.take_if(|asked| asked.boot != *current_boot);
+        let failed = finished.filter(|asked| !asked.withdrawn && started_by != StartedBy::Kexec);
         self.failed.extend(failed.map(|asked| asked.kernel));
         self
     }
 
     /// Returns whether a kernel that was loaded for kexec during this boot may still be loaded.
     #[must_use]
-    pub fn may_be_loaded(&self, now: &BootId) -> bool {
-        self.asked.as_ref().is_some_and(|asked| asked.boot == *now && !asked.withdrawn)
+    pub fn may_be_loaded(&self, current_boot: &BootId) -> bool {
+        self.pending.as_ref().is_some_and(|asked| asked.boot == *current_boot && !asked.withdrawn)
     }
 
     /// Records that the kernel was unloaded. The request stays in the history, so kexec is not
     /// tried again in this boot.
     #[must_use]
-    pub fn withdrawn(mut self) -> Self {
-        if let Some(asked) = &mut self.asked {
+    pub fn with_request_withdrawn(mut self) -> Self {
+        if let Some(asked) = &mut self.pending {
             asked.withdrawn = true;
         }
         self
@@ -123,15 +128,15 @@ impl Note {
     /// Forgets the pending kexec request, for use when the kernel was unloaded and no reboot was
     /// requested after all.
     #[must_use]
-    pub fn taken_back(self) -> Self {
-        Self { asked: None, ..self }
+    pub fn without_request(self) -> Self {
+        Self { pending: None, ..self }
     }
 
     /// Returns why `kernel` must not be booted through kexec from the current boot, if there is a
     /// reason.
     #[must_use]
-    pub fn against(&self, now: &BootId, kernel: &str) -> Option<KexecObstacle> {
-        if self.asked.as_ref().is_some_and(|asked| asked.boot == *now) {
+    pub fn obstacle_for(&self, current_boot: &BootId, kernel: &str) -> Option<KexecObstacle> {
+        if self.pending.as_ref().is_some_and(|asked| asked.boot == *current_boot) {
             Some(KexecObstacle::AlreadyRequested)
         } else if self.failed.contains(kernel) {
             Some(KexecObstacle::FailedBefore(kernel.to_owned()))
@@ -149,52 +154,63 @@ mod tests {
         BootId(id.to_owned())
     }
 
-    fn asked() -> Note {
-        Note::default().asking(boot("a"), "/boot/one".to_owned())
+    fn requested() -> KexecHistory {
+        KexecHistory::default().with_request(boot("a"), "/boot/one".to_owned())
     }
 
     #[test]
-    fn none_is_asked_for_twice_in_one_boot() {
+    fn kexec_is_requested_at_most_once_per_boot() {
         assert!(
-            asked().against(&boot("a"), "/boot/two").unwrap().to_string().contains("in this boot")
+            requested()
+                .obstacle_for(&boot("a"), "/boot/two")
+                .unwrap()
+                .to_string()
+                .contains("in this boot")
         );
-        assert_eq!(asked().seen_from(&boot("a"), StartedBy::BootLoader), asked());
-        assert!(asked().withdrawn().against(&boot("a"), "/boot/one").is_some());
-        assert!(asked().taken_back().is_empty());
+        assert_eq!(requested().resolve_request(&boot("a"), StartedBy::BootLoader), requested());
+        assert!(
+            requested().with_request_withdrawn().obstacle_for(&boot("a"), "/boot/one").is_some()
+        );
+        assert!(requested().without_request().is_empty());
     }
 
     #[test]
-    fn every_kernel_that_did_not_come_up_is_remembered() {
-        let one = asked().seen_from(&boot("b"), StartedBy::BootLoader);
-        let two = one.clone().asking(boot("b"), "/boot/two".to_owned());
-        let both = two.clone().seen_from(&boot("c"), StartedBy::BootLoader);
+    fn every_kernel_that_failed_to_boot_is_remembered() {
+        let one = requested().resolve_request(&boot("b"), StartedBy::BootLoader);
+        let two = one.clone().with_request(boot("b"), "/boot/two".to_owned());
+        let both = two.clone().resolve_request(&boot("c"), StartedBy::BootLoader);
         for kernel in ["/boot/one", "/boot/two"] {
-            assert!(both.against(&boot("c"), kernel).unwrap().to_string().contains(kernel));
+            assert!(both.obstacle_for(&boot("c"), kernel).unwrap().to_string().contains(kernel));
         }
-        assert_eq!(both.against(&boot("c"), "/boot/three"), None);
-        assert_eq!(two.seen_from(&boot("c"), StartedBy::Kexec), one);
-        assert!(asked().seen_from(&boot("b"), StartedBy::Kexec).is_empty());
+        assert_eq!(both.obstacle_for(&boot("c"), "/boot/three"), None);
+        assert_eq!(two.resolve_request(&boot("c"), StartedBy::Kexec), one);
+        assert!(requested().resolve_request(&boot("b"), StartedBy::Kexec).is_empty());
     }
 
     #[test]
-    fn a_kernel_that_was_unloaded_is_not_to_blame_for_the_next_boot() {
-        assert!(asked().may_be_loaded(&boot("a")) && !asked().may_be_loaded(&boot("b")));
-        assert!(!asked().withdrawn().may_be_loaded(&boot("a")));
-        assert!(asked().withdrawn().seen_from(&boot("b"), StartedBy::BootLoader).is_empty());
+    fn unloaded_kernel_is_not_marked_as_failed() {
+        assert!(requested().may_be_loaded(&boot("a")) && !requested().may_be_loaded(&boot("b")));
+        assert!(!requested().with_request_withdrawn().may_be_loaded(&boot("a")));
+        assert!(
+            requested()
+                .with_request_withdrawn()
+                .resolve_request(&boot("b"), StartedBy::BootLoader)
+                .is_empty()
+        );
     }
 
     #[test]
-    fn notes_of_both_formats_are_read() {
-        let read = |text: &str| serde_json::from_str::<Note>(text).unwrap();
+    fn both_history_formats_are_parsed() {
+        let read = |text: &str| serde_json::from_str::<KexecHistory>(text).unwrap();
         let first = r#"{"schema":1,"boot":"a","kernel":"/boot/one","failed":"#;
-        assert_eq!(read(&format!("{first}false}}")), asked());
+        assert_eq!(read(&format!("{first}false}}")), requested());
         assert_eq!(
             read(&format!("{first}true}}")),
-            asked().seen_from(&boot("b"), StartedBy::BootLoader)
+            requested().resolve_request(&boot("b"), StartedBy::BootLoader)
         );
-        let both = asked()
-            .seen_from(&boot("b"), StartedBy::BootLoader)
-            .asking(boot("b"), "/boot/two".to_owned());
+        let both = requested()
+            .resolve_request(&boot("b"), StartedBy::BootLoader)
+            .with_request(boot("b"), "/boot/two".to_owned());
         assert_eq!(read(&serde_json::to_string(&both).unwrap()), both);
     }
 }

@@ -3,11 +3,11 @@
 
 use std::fmt;
 
-const PACKAGE: &str = " asks for a reboot";
-const SERVICE: &str = " still uses files that were replaced";
+const PACKAGE_SUFFIX: &str = " asks for a reboot";
+const SERVICE_SUFFIX: &str = " still uses files that were replaced";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason<'a> {
+pub enum RebootReason<'a> {
     /// The named package requires a reboot.
     Package(&'a str),
     /// The named service uses replaced files and cannot be restarted.
@@ -26,16 +26,19 @@ pub enum Reason<'a> {
     Other(&'a str),
 }
 
-impl<'a> Reason<'a> {
+impl<'a> RebootReason<'a> {
     /// Parses a stored reason sentence. Unrecognised text becomes [`Self::Other`].
     #[must_use]
-    pub fn read(sentence: &'a str) -> Self {
-        let package = sentence.strip_suffix(PACKAGE).map(Self::Package);
-        let service = || sentence.strip_suffix(SERVICE).map(Self::Service);
-        package.or_else(service).or_else(|| Self::kernel(sentence)).unwrap_or(Self::Other(sentence))
+    pub fn parse(sentence: &'a str) -> Self {
+        let package = sentence.strip_suffix(PACKAGE_SUFFIX).map(Self::Package);
+        let service = || sentence.strip_suffix(SERVICE_SUFFIX).map(Self::Service);
+        package
+            .or_else(service)
+            .or_else(|| Self::parse_kernel(sentence))
+            .unwrap_or(Self::Other(sentence))
     }
 
-    fn kernel(sentence: &'a str) -> Option<Self> {
+    fn parse_kernel(sentence: &'a str) -> Option<Self> {
         let inner = sentence.strip_prefix("kernel ")?.strip_suffix(" runs")?;
         let (next, rest) = inner.split_once(" is installed")?;
         let (version, running) = rest.split_once(", ")?;
@@ -43,11 +46,11 @@ impl<'a> Reason<'a> {
     }
 }
 
-impl fmt::Display for Reason<'_> {
+impl fmt::Display for RebootReason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Package(name) => write!(f, "{name}{PACKAGE}"),
-            Self::Service(name) => write!(f, "{name}{SERVICE}"),
+            Self::Package(name) => write!(f, "{name}{PACKAGE_SUFFIX}"),
+            Self::Service(name) => write!(f, "{name}{SERVICE_SUFFIX}"),
             Self::Kernel { next, version, running } => {
                 let version = version.map(|version| format!(" as {version}")).unwrap_or_default();
                 write!(f, "kernel {next} is installed{version}, {running} runs")
@@ -62,16 +65,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stored_sentences_keep_their_meaning() {
-        let kernel = |version| Reason::Kernel { next: "6.2", version, running: "6.1" };
+    fn stored_reason_sentences_round_trip() {
+        let kernel = |version| RebootReason::Kernel { next: "6.2", version, running: "6.1" };
         for (sentence, reason) in [
-            ("dbus asks for a reboot", Reason::Package("dbus")),
-            ("a.service still uses files that were replaced", Reason::Service("a.service")),
+            ("dbus asks for a reboot", RebootReason::Package("dbus")),
+            ("a.service still uses files that were replaced", RebootReason::Service("a.service")),
             ("kernel 6.2 is installed, 6.1 runs", kernel(None)),
             ("kernel 6.2 is installed as 6.2-3, 6.1 runs", kernel(Some("6.2-3"))),
-            ("kernel 6.2 runs", Reason::Other("kernel 6.2 runs")),
+            ("kernel 6.2 runs", RebootReason::Other("kernel 6.2 runs")),
         ] {
-            assert_eq!(Reason::read(sentence), reason);
+            assert_eq!(RebootReason::parse(sentence), reason);
             assert_eq!(reason.to_string(), sentence);
         }
     }

@@ -2,25 +2,25 @@
 
 /// An error in a template or in its input data, with the template line where it occurred.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {mistake}")]
+#[error("line {line}: {kind}")]
 pub struct TemplateError {
     /// Line number in the template, starting at 1.
     pub line: usize,
-    pub(super) mistake: Mistake,
+    pub(super) kind: TemplateErrorKind,
 }
 
 /// The kinds of template errors. Messages name a value's type, such as `a list`, rather than the
 /// value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Mistake {
+pub(super) enum TemplateErrorKind {
     #[error("unclosed comment")]
-    OpenComment,
+    UnclosedComment,
     #[error("a comment does not end with */}}}}")]
     TextAfterComment,
     #[error("{{{{ without }}}}")]
-    OpenAction,
+    UnclosedAction,
     #[error("unterminated string")]
-    OpenText,
+    UnterminatedString,
     #[error("unexpected character {0:?}")]
     UnknownCharacter(char),
     #[error("unsupported escape sequence \\{0}")]
@@ -32,7 +32,7 @@ pub(super) enum Mistake {
     #[error("{0} without if, with or range")]
     OutsideBlock(&'static str),
     #[error("this block has no {{{{end}}}}")]
-    OpenBlock,
+    UnclosedBlock,
     #[error("more than one else in a block")]
     SecondElse,
     #[error("only \"else\" and \"else if\" are supported")]
@@ -46,7 +46,7 @@ pub(super) enum Mistake {
     #[error("\"(\" without \")\"")]
     UnclosedParenthesis,
     #[error("unexpected {0:?}")]
-    MisplacedSign(&'static str),
+    UnexpectedPunctuation(&'static str),
     #[error("unexpected field .{0}")]
     MisplacedField(String),
     #[error("unsupported function or keyword {0:?}")]
@@ -70,7 +70,7 @@ pub(super) enum Mistake {
     #[error("pattern {0:?}: only the wildcards * and ? are supported")]
     InvalidPattern(String),
     #[error("needs a string, but got {0}")]
-    NeedsText(&'static str),
+    NeedsString(&'static str),
     #[error("needs a list, but got {0}")]
     NeedsList(&'static str),
     #[error("the count must be a number")]

@@ -1,7 +1,9 @@
 //! The functions that a template may call: confd's key and string functions, and Go's built-in
 //! ones.
 
-use super::{Keys, error::Mistake, keys::Names, printf::printf, value::Value};
+use super::{
+    TemplateKeys, error::TemplateErrorKind, keys::ChildFilter, printf::printf, value::TemplateValue,
+};
 
 /// The name of each template function, with its minimum and maximum number of arguments.
 const FUNCTIONS: &[(&str, usize, usize)] = &[
@@ -44,78 +46,91 @@ pub(super) fn is_function(name: &str) -> bool {
 }
 
 /// Calls the template function `name`. Errors include the function's name.
-pub(super) fn call(name: &str, arguments: &[Value], keys: &Keys) -> Result<Value, Mistake> {
-    let Some(&(function, fewest, most)) = FUNCTIONS.iter().find(|(known, ..)| *known == name)
+pub(super) fn call_function(
+    name: &str,
+    arguments: &[TemplateValue],
+    keys: &TemplateKeys,
+) -> Result<TemplateValue, TemplateErrorKind> {
+    let Some(&(function, min_args, max_args)) = FUNCTIONS.iter().find(|(known, ..)| *known == name)
     else {
-        return Err(Mistake::UnknownFunction(name.to_owned()));
+        return Err(TemplateErrorKind::UnknownFunction(name.to_owned()));
     };
-    if !(fewest..=most).contains(&arguments.len()) {
-        return Err(Mistake::ArgumentCount { function, given: arguments.len() });
+    if !(min_args..=max_args).contains(&arguments.len()) {
+        return Err(TemplateErrorKind::ArgumentCount { function, given: arguments.len() });
     }
-    of_keys(name, arguments, keys)
-        .or_else(|| of_texts(name, arguments))
-        .unwrap_or_else(|| of_go(name, arguments))
-        .map_err(|mistake| Mistake::InFunction { function, mistake: Box::new(mistake) })
+    call_key_function(name, arguments, keys)
+        .or_else(|| call_string_function(name, arguments))
+        .unwrap_or_else(|| call_go_builtin(name, arguments))
+        .map_err(|mistake| TemplateErrorKind::InFunction { function, mistake: Box::new(mistake) })
 }
 
-type Outcome = Result<Value, Mistake>;
+type FunctionResult = Result<TemplateValue, TemplateErrorKind>;
 
 /// Calls one of confd's key functions. Returns `None` if `name` is not one of them.
-fn of_keys(name: &str, arguments: &[Value], keys: &Keys) -> Option<Outcome> {
+fn call_key_function(
+    name: &str,
+    arguments: &[TemplateValue],
+    keys: &TemplateKeys,
+) -> Option<FunctionResult> {
     let known = ["exists", "get", "getv", "gets", "getvs", "ls", "lsdir"];
     known.contains(&name).then(|| {
-        let key = text(&arguments[0])?;
-        let missing = || Mistake::MissingKey(key.to_owned());
+        let key = expect_string(&arguments[0])?;
+        let missing = || TemplateErrorKind::MissingKey(key.to_owned());
         match (name, arguments) {
-            ("exists", _) => Ok(Value::Bool(keys.get(key).is_some())),
+            ("exists", _) => Ok(TemplateValue::Bool(keys.get(key).is_some())),
             ("get", _) => {
                 let value = keys.get(key).ok_or_else(missing)?;
-                Ok(Value::Pair(key.to_owned(), value.to_owned()))
+                Ok(TemplateValue::KeyValue(key.to_owned(), value.to_owned()))
             }
-            ("getv", [_, otherwise]) => {
-                let value = keys.get(key).map(|value| Value::Text(value.to_owned()));
-                Ok(value.unwrap_or_else(|| otherwise.clone()))
+            ("getv", [_, default]) => {
+                let value = keys.get(key).map(|value| TemplateValue::Text(value.to_owned()));
+                Ok(value.unwrap_or_else(|| default.clone()))
             }
-            ("getv", _) => keys.get(key).map(|v| Value::Text(v.to_owned())).ok_or_else(missing),
+            ("getv", _) => {
+                keys.get(key).map(|v| TemplateValue::Text(v.to_owned())).ok_or_else(missing)
+            }
             ("gets", _) => {
-                let all = keys.all(key)?.into_iter();
-                Ok(Value::List(all.map(|(key, value)| Value::Pair(key, value)).collect()))
+                let all = keys.matching(key)?.into_iter();
+                Ok(TemplateValue::List(
+                    all.map(|(key, value)| TemplateValue::KeyValue(key, value)).collect(),
+                ))
             }
             ("getvs", _) => {
                 let mut values: Vec<_> =
-                    keys.all(key)?.into_iter().map(|(_, value)| value).collect();
+                    keys.matching(key)?.into_iter().map(|(_, value)| value).collect();
                 values.sort();
-                Ok(Value::texts(values))
+                Ok(TemplateValue::from_strings(values))
             }
-            ("lsdir", _) => Ok(Value::texts(keys.list(key, Names::Directories))),
-            _ => Ok(Value::texts(keys.list(key, Names::All))),
+            ("lsdir", _) => {
+                Ok(TemplateValue::from_strings(keys.list_children(key, ChildFilter::Directories)))
+            }
+            _ => Ok(TemplateValue::from_strings(keys.list_children(key, ChildFilter::All))),
         }
     })
 }
 
-fn of_texts(name: &str, arguments: &[Value]) -> Option<Outcome> {
-    let outcome = |found: Result<String, Mistake>| found.map(Value::Text);
+fn call_string_function(name: &str, arguments: &[TemplateValue]) -> Option<FunctionResult> {
+    let outcome = |found: Result<String, TemplateErrorKind>| found.map(TemplateValue::Text);
     Some(match (name, arguments) {
-        ("base", [path]) => outcome(text(path).map(base)),
-        ("dir", [path]) => outcome(text(path).map(dir)),
-        ("toUpper", [value]) => outcome(text(value).map(str::to_uppercase)),
-        ("toLower", [value]) => outcome(text(value).map(str::to_lowercase)),
-        ("split", [value, by]) => both(value, by).map(|(value, by)| split(value, by)),
-        ("contains", [value, part]) => {
-            both(value, part).map(|(value, part)| Value::Bool(value.contains(part)))
-        }
+        ("base", [path]) => outcome(expect_string(path).map(path_base)),
+        ("dir", [path]) => outcome(expect_string(path).map(path_dir)),
+        ("toUpper", [value]) => outcome(expect_string(value).map(str::to_uppercase)),
+        ("toLower", [value]) => outcome(expect_string(value).map(str::to_lowercase)),
+        ("split", [value, by]) => expect_two_strings(value, by).map(|(value, by)| split(value, by)),
+        ("contains", [value, part]) => expect_two_strings(value, part)
+            .map(|(value, part)| TemplateValue::Bool(value.contains(part))),
         ("trimSuffix", [value, end]) => outcome(
-            both(value, end)
+            expect_two_strings(value, end)
                 .map(|(value, end)| value.strip_suffix(end).unwrap_or(value).to_owned()),
         ),
-        ("join", [Value::List(list), with]) => {
-            let texts: Result<Vec<_>, _> = list.iter().map(text).collect();
-            outcome(texts.and_then(|texts| Ok(texts.join(text(with)?))))
+        ("join", [TemplateValue::List(list), with]) => {
+            let texts: Result<Vec<_>, _> = list.iter().map(expect_string).collect();
+            outcome(texts.and_then(|texts| Ok(texts.join(expect_string(with)?))))
         }
-        ("join", [other, _]) => Err(Mistake::NeedsList(other.kind())),
-        ("replace", [value, from, to, Value::Int(times)]) => {
-            outcome(both(from, to).and_then(|(from, to)| {
-                let value = text(value)?;
+        ("join", [other, _]) => Err(TemplateErrorKind::NeedsList(other.type_description())),
+        ("replace", [value, from, to, TemplateValue::Int(times)]) => {
+            outcome(expect_two_strings(from, to).and_then(|(from, to)| {
+                let value = expect_string(value)?;
                 // A negative count replaces all occurrences.
                 Ok(usize::try_from(*times).map_or_else(
                     |_| value.replace(from, to),
@@ -123,109 +138,116 @@ fn of_texts(name: &str, arguments: &[Value]) -> Option<Outcome> {
                 ))
             }))
         }
-        ("replace", _) => Err(Mistake::NeedsCount),
+        ("replace", _) => Err(TemplateErrorKind::NeedsCount),
         _ => return None,
     })
 }
 
-fn of_go(name: &str, arguments: &[Value]) -> Outcome {
+fn call_go_builtin(name: &str, arguments: &[TemplateValue]) -> FunctionResult {
     let first = arguments.first();
-    let final_one = || arguments.last().cloned().unwrap_or(Value::Nothing);
+    let last_argument = || arguments.last().cloned().unwrap_or(TemplateValue::Nil);
     match (name, arguments) {
         ("eq", [one, others @ ..]) => {
-            let same: Result<Vec<bool>, Mistake> =
-                others.iter().map(|other| same(one, other)).collect();
-            Ok(Value::Bool(same?.contains(&true)))
+            let same: Result<Vec<bool>, TemplateErrorKind> =
+                others.iter().map(|other| values_equal(one, other)).collect();
+            Ok(TemplateValue::Bool(same?.contains(&true)))
         }
-        ("ne", [one, other]) => Ok(Value::Bool(!same(one, other)?)),
+        ("ne", [one, other]) => Ok(TemplateValue::Bool(!values_equal(one, other)?)),
         ("lt" | "le" | "gt" | "ge", [one, other]) => {
             let order = match (one, other) {
-                (Value::Int(one), Value::Int(other)) => one.cmp(other),
-                (Value::Text(one), Value::Text(other)) => one.cmp(other),
-                _ => return Err(unlike(one, other)),
+                (TemplateValue::Int(one), TemplateValue::Int(other)) => one.cmp(other),
+                (TemplateValue::Text(one), TemplateValue::Text(other)) => one.cmp(other),
+                _ => return Err(not_comparable_error(one, other)),
             };
-            Ok(Value::Bool(match name {
+            Ok(TemplateValue::Bool(match name {
                 "lt" => order.is_lt(),
                 "le" => order.is_le(),
                 "gt" => order.is_gt(),
                 _ => order.is_ge(),
             }))
         }
-        ("and", _) => {
-            Ok(arguments.iter().find(|value| !value.is_true()).cloned().unwrap_or_else(final_one))
-        }
-        ("or", _) => {
-            Ok(arguments.iter().find(|value| value.is_true()).cloned().unwrap_or_else(final_one))
-        }
-        ("not", [value]) => Ok(Value::Bool(!value.is_true())),
+        ("and", _) => Ok(arguments
+            .iter()
+            .find(|value| !value.is_truthy())
+            .cloned()
+            .unwrap_or_else(last_argument)),
+        ("or", _) => Ok(arguments
+            .iter()
+            .find(|value| value.is_truthy())
+            .cloned()
+            .unwrap_or_else(last_argument)),
+        ("not", [value]) => Ok(TemplateValue::Bool(!value.is_truthy())),
         ("len", [value]) => {
             let length = match value {
-                Value::Text(text) => text.len(),
-                Value::List(list) => list.len(),
-                Value::Map(map) => map.len(),
-                other => return Err(Mistake::NoLength(other.kind())),
+                TemplateValue::Text(text) => text.len(),
+                TemplateValue::List(list) => list.len(),
+                TemplateValue::Map(map) => map.len(),
+                other => return Err(TemplateErrorKind::NoLength(other.type_description())),
             };
-            Ok(Value::Int(i64::try_from(length).unwrap_or(i64::MAX)))
+            Ok(TemplateValue::Int(i64::try_from(length).unwrap_or(i64::MAX)))
         }
-        ("index", [Value::List(list), Value::Int(at)]) => {
+        ("index", [TemplateValue::List(list), TemplateValue::Int(at)]) => {
             let found = usize::try_from(*at).ok().and_then(|at| list.get(at));
-            found.cloned().ok_or(Mistake::OutOfRange { index: *at, length: list.len() })
+            found.cloned().ok_or(TemplateErrorKind::OutOfRange { index: *at, length: list.len() })
         }
-        ("index", _) => Err(Mistake::NeedsListAndIndex),
-        ("print", _) => Ok(Value::Text(print(arguments))),
+        ("index", _) => Err(TemplateErrorKind::NeedsListAndIndex),
+        ("print", _) => Ok(TemplateValue::Text(go_print(arguments))),
         ("printf", _) => {
-            let format = first.map(text).transpose()?.unwrap_or_default();
-            printf(format, &arguments[1..]).map(Value::Text)
+            let format = first.map(expect_string).transpose()?.unwrap_or_default();
+            printf(format, &arguments[1..]).map(TemplateValue::Text)
         }
-        _ => Err(Mistake::UnknownFunction(name.to_owned())),
+        _ => Err(TemplateErrorKind::UnknownFunction(name.to_owned())),
     }
 }
 
-fn text(value: &Value) -> Result<&str, Mistake> {
+fn expect_string(value: &TemplateValue) -> Result<&str, TemplateErrorKind> {
     match value {
-        Value::Text(text) => Ok(text),
-        other => Err(Mistake::NeedsText(other.kind())),
+        TemplateValue::Text(text) => Ok(text),
+        other => Err(TemplateErrorKind::NeedsString(other.type_description())),
     }
 }
 
-fn both<'a>(one: &'a Value, other: &'a Value) -> Result<(&'a str, &'a str), Mistake> {
-    Ok((text(one)?, text(other)?))
+fn expect_two_strings<'a>(
+    one: &'a TemplateValue,
+    other: &'a TemplateValue,
+) -> Result<(&'a str, &'a str), TemplateErrorKind> {
+    Ok((expect_string(one)?, expect_string(other)?))
 }
 
-fn same(one: &Value, other: &Value) -> Result<bool, Mistake> {
+fn values_equal(one: &TemplateValue, other: &TemplateValue) -> Result<bool, TemplateErrorKind> {
     match (one, other) {
-        (Value::Text(_), Value::Text(_))
-        | (Value::Int(_), Value::Int(_))
-        | (Value::Bool(_), Value::Bool(_)) => Ok(one == other),
-        _ => Err(unlike(one, other)),
+        (TemplateValue::Text(_), TemplateValue::Text(_))
+        | (TemplateValue::Int(_), TemplateValue::Int(_))
+        | (TemplateValue::Bool(_), TemplateValue::Bool(_)) => Ok(one == other),
+        _ => Err(not_comparable_error(one, other)),
     }
 }
 
-fn unlike(one: &Value, other: &Value) -> Mistake {
-    Mistake::NotComparable(one.kind(), other.kind())
+fn not_comparable_error(one: &TemplateValue, other: &TemplateValue) -> TemplateErrorKind {
+    TemplateErrorKind::NotComparable(one.type_description(), other.type_description())
 }
 
-fn split(value: &str, by: &str) -> Value {
+fn split(value: &str, by: &str) -> TemplateValue {
     if by.is_empty() {
-        return Value::texts(value.chars().map(String::from));
+        return TemplateValue::from_strings(value.chars().map(String::from));
     }
-    Value::texts(value.split(by).map(str::to_owned))
+    TemplateValue::from_strings(value.split(by).map(str::to_owned))
 }
 
 /// Implements Go's `print`, which puts a space between two operands if neither is a string.
-fn print(values: &[Value]) -> String {
-    let is_text = |value: &Value| matches!(value, Value::Text(_));
-    let mut shown = String::new();
+fn go_print(values: &[TemplateValue]) -> String {
+    let is_text = |value: &TemplateValue| matches!(value, TemplateValue::Text(_));
+    let mut output = String::new();
     for (index, value) in values.iter().enumerate() {
         if index > 0 && !is_text(value) && !is_text(&values[index - 1]) {
-            shown.push(' ');
+            output.push(' ');
         }
-        shown.push_str(&value.to_string());
+        output.push_str(&value.to_string());
     }
-    shown
+    output
 }
 
-fn base(path: &str) -> String {
+fn path_base(path: &str) -> String {
     let trimmed = path.trim_end_matches('/');
     match (path, trimmed) {
         ("", _) => ".".to_owned(),
@@ -234,7 +256,7 @@ fn base(path: &str) -> String {
     }
 }
 
-fn dir(path: &str) -> String {
+fn path_dir(path: &str) -> String {
     match path.rsplit_once('/') {
         None => ".".to_owned(),
         Some((before, _)) => match before.trim_end_matches('/') {

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::error::Mistake;
+use super::error::TemplateErrorKind;
 
 /// Selects the names that [`TemplateKeys::list_children`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Names {
+pub(super) enum ChildFilter {
     /// Both keys and directories.
     All,
     /// Only directories, which are names with keys under them.
@@ -15,21 +15,25 @@ pub(super) enum Names {
 
 /// The etcd keys and values that a template can read. Each key is a path, such as `/service/web-1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Keys(BTreeMap<String, String>);
+pub struct TemplateKeys(BTreeMap<String, String>);
 
 /// The characters, apart from ASCII letters and digits, that the values of lockkeeper's own keys
 /// may contain. None of them ends a word, line or block in a load balancer's configuration.
-const PLAIN: &str = "._:/@+,=[]-";
+const SAFE_PUNCTUATION: &str = "._:/@+,=[]-";
 
-impl Keys {
+impl TemplateKeys {
     /// Selects the keys in `found` that are at or under one of the `wanted` paths, and strips
     /// `prefix` from them.
     #[must_use]
-    pub fn below(prefix: &str, wanted: &[String], found: &BTreeMap<String, String>) -> Self {
-        let tops: Vec<String> = wanted.iter().map(|key| absolute(prefix, key)).collect();
-        let is_wanted = |key: &str| tops.iter().any(|top| is_at_or_below(top, key));
-        let prefix = absolute(prefix, "");
-        let relative = |key: &String| absolute("", key.strip_prefix(&prefix).unwrap_or(key));
+    pub fn select_under_prefix(
+        prefix: &str,
+        wanted: &[String],
+        found: &BTreeMap<String, String>,
+    ) -> Self {
+        let roots: Vec<String> = wanted.iter().map(|key| absolute_key(prefix, key)).collect();
+        let is_wanted = |key: &str| roots.iter().any(|top| is_at_or_below(top, key));
+        let prefix = absolute_key(prefix, "");
+        let relative = |key: &String| absolute_key("", key.strip_prefix(&prefix).unwrap_or(key));
         let wanted = found.iter().filter(|(key, _)| is_wanted(key));
         Self(wanted.map(|(key, value)| (relative(key), value.clone())).collect())
     }
@@ -38,13 +42,14 @@ impl Keys {
     /// separately. Otherwise anyone who can write a key could inject text into a generated
     /// configuration.
     #[must_use]
-    pub fn plain(self) -> (Self, Vec<String>) {
-        let plain = |text: &str| {
-            text.chars().all(|letter| letter.is_ascii_alphanumeric() || PLAIN.contains(letter))
+    pub fn partition_safe(self) -> (Self, Vec<String>) {
+        let is_safe = |text: &str| {
+            text.chars()
+                .all(|letter| letter.is_ascii_alphanumeric() || SAFE_PUNCTUATION.contains(letter))
         };
-        let (good, odd): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            self.0.into_iter().partition(|(key, value)| plain(key) && plain(value));
-        (Self(good), odd.into_keys().collect())
+        let (safe, rejected): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            self.0.into_iter().partition(|(key, value)| is_safe(key) && is_safe(value));
+        (Self(safe), rejected.into_keys().collect())
     }
 
     /// Iterates over all keys and their values.
@@ -57,34 +62,37 @@ impl Keys {
     }
 
     /// Returns the keys that match a glob pattern, with their values, sorted by key.
-    pub(super) fn all(&self, pattern: &str) -> Result<Vec<(String, String)>, Mistake> {
+    pub(super) fn matching(
+        &self,
+        pattern: &str,
+    ) -> Result<Vec<(String, String)>, TemplateErrorKind> {
         if pattern.contains(['[', '\\']) {
-            return Err(Mistake::InvalidPattern(pattern.to_owned()));
+            return Err(TemplateErrorKind::InvalidPattern(pattern.to_owned()));
         }
         let pattern: Vec<char> = pattern.chars().collect();
-        let fits = |key: &str| matches(&pattern, &key.chars().collect::<Vec<_>>());
+        let fits = |key: &str| matches_glob(&pattern, &key.chars().collect::<Vec<_>>());
         let found = self.0.iter().filter(|(key, _)| fits(key));
         Ok(found.map(|(key, value)| (key.clone(), value.clone())).collect())
     }
 
     /// Returns the names directly under `path`, sorted and without duplicates.
-    pub(super) fn list(&self, path: &str, names: Names) -> Vec<String> {
+    pub(super) fn list_children(&self, path: &str, filter: ChildFilter) -> Vec<String> {
         let path = path.trim_end_matches('/');
         let below = self.0.keys().filter_map(|key| {
-            if key == path && names == Names::All {
+            if key == path && filter == ChildFilter::All {
                 return key.rsplit('/').next();
             }
             let rest = key.strip_prefix(path)?.strip_prefix('/')?;
             match rest.split_once('/') {
-                Some((folder, _)) => Some(folder),
-                None => (names == Names::All).then_some(rest),
+                Some((dir, _)) => Some(dir),
+                None => (filter == ChildFilter::All).then_some(rest),
             }
         });
         below.map(str::to_owned).collect::<BTreeSet<_>>().into_iter().collect()
     }
 }
 
-impl FromIterator<(String, String)> for Keys {
+impl FromIterator<(String, String)> for TemplateKeys {
     fn from_iter<T: IntoIterator<Item = (String, String)>>(keys: T) -> Self {
         Self(keys.into_iter().collect())
     }
@@ -93,7 +101,7 @@ impl FromIterator<(String, String)> for Keys {
 /// Joins `prefix` and `key` into the path used in the store: `/a/b`, without a trailing slash. The
 /// root is the empty string.
 #[must_use]
-pub fn absolute(prefix: &str, key: &str) -> String {
+pub fn absolute_key(prefix: &str, key: &str) -> String {
     let parts = prefix.split('/').chain(key.split('/')).filter(|part| !part.is_empty());
     parts.fold(String::new(), |path, part| path + "/" + part)
 }
@@ -104,17 +112,17 @@ fn is_at_or_below(top: &str, key: &str) -> bool {
 
 /// Matches `text` against a glob pattern. `*` matches any characters within one path component, and
 /// `?` matches one.
-fn matches(pattern: &[char], text: &[char]) -> bool {
+fn matches_glob(pattern: &[char], text: &[char]) -> bool {
     match pattern.split_first() {
         None => text.is_empty(),
         Some(('*', rest)) => {
             let part = text.iter().take_while(|letter| **letter != '/').count();
-            (0..=part).any(|taken| matches(rest, &text[taken..]))
+            (0..=part).any(|taken| matches_glob(rest, &text[taken..]))
         }
         Some(('?', rest)) => {
-            text.first().is_some_and(|letter| *letter != '/') && matches(rest, &text[1..])
+            text.first().is_some_and(|letter| *letter != '/') && matches_glob(rest, &text[1..])
         }
-        Some((letter, rest)) => text.first() == Some(letter) && matches(rest, &text[1..]),
+        Some((letter, rest)) => text.first() == Some(letter) && matches_glob(rest, &text[1..]),
     }
 }
 
@@ -122,13 +130,13 @@ fn matches(pattern: &[char], text: &[char]) -> bool {
 mod tests {
     use super::*;
 
-    fn found(keys: &[&str]) -> BTreeMap<String, String> {
+    fn stored_keys(keys: &[&str]) -> BTreeMap<String, String> {
         keys.iter().map(|key| ((*key).to_owned(), format!("v{key}"))).collect()
     }
 
     #[test]
-    fn a_resource_sees_what_it_asks_for_without_the_prefix() {
-        let found = found(&[
+    fn resource_sees_only_its_keys_without_the_prefix() {
+        let found = stored_keys(&[
             "/l/v1/service/a",
             "/l/v1/services/a",
             "/l/v1/name",
@@ -136,46 +144,48 @@ mod tests {
             "/service/b",
         ]);
         let wanted = ["/service".to_owned(), "name".to_owned()];
-        let keys = Keys::below("/l/v1/", &wanted, &found);
+        let keys = TemplateKeys::select_under_prefix("/l/v1/", &wanted, &found);
         assert_eq!(keys.0.keys().collect::<Vec<_>>(), ["/name", "/service/a"]);
-        let all = Keys::below("", &["/".to_owned()], &found);
+        let all = TemplateKeys::select_under_prefix("", &["/".to_owned()], &found);
         assert_eq!(all.0.len(), 5, "an empty prefix with the key / selects everything");
     }
 
     #[test]
-    fn a_star_stays_within_a_part_of_a_path() {
-        let keys: Keys = found(&["/a/b", "/a/b/c", "/a/bc", "/b"]).into_iter().collect();
+    fn wildcards_stay_within_one_path_component() {
+        let keys: TemplateKeys =
+            stored_keys(&["/a/b", "/a/b/c", "/a/bc", "/b"]).into_iter().collect();
         let names = |pattern: &str| -> Vec<String> {
-            keys.all(pattern).unwrap().into_iter().map(|(key, _)| key).collect()
+            keys.matching(pattern).unwrap().into_iter().map(|(key, _)| key).collect()
         };
         assert_eq!(names("/a/*"), ["/a/b", "/a/bc"]);
         assert_eq!(names("/*/b*"), ["/a/b", "/a/bc"]);
         assert_eq!(names("/a/b?"), ["/a/bc"]);
         assert_eq!(names("/a/*/*"), ["/a/b/c"]);
         assert_eq!(names("*"), [""; 0]);
-        assert!(keys.all("/a/[bc]").is_err());
+        assert!(keys.matching("/a/[bc]").is_err());
     }
 
     #[test]
     fn names_below_a_path_are_listed_once() {
-        let keys: Keys = found(&["/a/b/x", "/a/b/y", "/a/c", "/ab/d"]).into_iter().collect();
-        assert_eq!(keys.list("/a", Names::All), ["b", "c"]);
-        assert_eq!(keys.list("/a/", Names::Directories), ["b"]);
-        assert_eq!(keys.list("/a/c", Names::All), ["c"]);
-        assert_eq!(keys.list("/", Names::All), ["a", "ab"]);
+        let keys: TemplateKeys =
+            stored_keys(&["/a/b/x", "/a/b/y", "/a/c", "/ab/d"]).into_iter().collect();
+        assert_eq!(keys.list_children("/a", ChildFilter::All), ["b", "c"]);
+        assert_eq!(keys.list_children("/a/", ChildFilter::Directories), ["b"]);
+        assert_eq!(keys.list_children("/a/c", ChildFilter::All), ["c"]);
+        assert_eq!(keys.list_children("/", ChildFilter::All), ["a", "ab"]);
     }
 
     #[test]
-    fn what_could_end_a_word_of_a_configuration_is_no_plain_word() {
+    fn values_with_configuration_syntax_are_rejected() {
         for odd in ["a;", "a b", "a\nb", "{", "}", "a#", "\"", "'", "$x", "\\", "(", "ü", "`", "\0"]
         {
-            let keys: Keys = [("/a".to_owned(), odd.to_owned())].into_iter().collect();
-            let (good, out) = keys.plain();
-            assert_eq!((good, out), (Keys::default(), vec!["/a".to_owned()]), "{odd:?}");
+            let keys: TemplateKeys = [("/a".to_owned(), odd.to_owned())].into_iter().collect();
+            let (good, out) = keys.partition_safe();
+            assert_eq!((good, out), (TemplateKeys::default(), vec!["/a".to_owned()]), "{odd:?}");
         }
         let words = ["in-service", "192.0.2.1", "[2001:db8::1]", "web-1.example.com", ""];
-        let keys: Keys =
+        let keys: TemplateKeys =
             words.map(|word| (format!("/k/{word}"), word.to_owned())).into_iter().collect();
-        assert_eq!(keys.clone().plain(), (keys, vec![]));
+        assert_eq!(keys.clone().partition_safe(), (keys, vec![]));
     }
 }

@@ -1,11 +1,11 @@
 //! The template lexer: splits a template into literal text and actions, and each action into
 //! tokens.
 
-use super::error::{Mistake, TemplateError};
+use super::error::{TemplateError, TemplateErrorKind};
 
 /// A top-level segment of a template: literal text or an action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum TemplateSegment {
     /// Literal text, which is copied to the output unchanged.
     Text(String),
     /// The line number and the tokens of a `{{ … }}` action.
@@ -16,12 +16,12 @@ pub(super) enum Piece {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token {
     /// A function name or a keyword.
-    Word(String),
+    Identifier(String),
     /// The current value, `.`.
     Dot,
     /// A field access, `.Name`. It is chained to the previous operand if it follows that without a
     /// space.
-    Field { name: String, follows: bool },
+    Field { name: String, is_chained: bool },
     /// A variable, `$name`. The name is empty for a lone `$`.
     Variable(String),
     /// A string literal, `"…"` or `` `…` ``.
@@ -29,58 +29,64 @@ pub(super) enum Token {
     /// An integer literal.
     Int(i64),
     /// One of `|`, `(`, `)`, `,`, `:=` and `=`.
-    Sign(&'static str),
+    Punctuation(&'static str),
 }
 
-const SIGNS: [&str; 6] = [":=", "=", "|", "(", ")", ","];
+const PUNCTUATION: [&str; 6] = [":=", "=", "|", "(", ")", ","];
 
 /// Splits a template into segments. Drops comments, and the whitespace next to the trim markers
 /// `{{-` and `-}}`.
-pub(super) fn lex(text: &str) -> Result<Vec<Piece>, TemplateError> {
-    let mut pieces = Vec::new();
+pub(super) fn lex(text: &str) -> Result<Vec<TemplateSegment>, TemplateError> {
+    let mut segments = Vec::new();
     let (mut rest, mut line, mut trim) = (text, 1, false);
     while let Some((before, after)) = rest.split_once("{{") {
-        let at = line + newlines(before);
+        let action_line = line + count_newlines(before);
         let before = if trim { before.trim_start() } else { before };
-        let (after, trims_before) = opening(after);
+        let (after, trims_before) = strip_trim_marker(after);
         let before = if trims_before { before.trim_end() } else { before };
         if !before.is_empty() {
-            pieces.push(Piece::Text(before.to_owned()));
+            segments.push(TemplateSegment::Text(before.to_owned()));
         }
-        let wrong = |mistake| TemplateError { line: at, mistake };
+        let error_here = |mistake| TemplateError { line: action_line, kind: mistake };
         let inner = if let Some(comment) = after.strip_prefix("/*") {
-            let (_, end) = comment.split_once("*/").ok_or_else(|| wrong(Mistake::OpenComment))?;
+            let (_, end) = comment
+                .split_once("*/")
+                .ok_or_else(|| error_here(TemplateErrorKind::UnclosedComment))?;
             let end = end.strip_prefix(" -").map_or((end, false), |end| (end, true));
             let close = end.0.strip_prefix("}}");
-            let close = close.ok_or_else(|| wrong(Mistake::TextAfterComment))?;
+            let close = close.ok_or_else(|| error_here(TemplateErrorKind::TextAfterComment))?;
             trim = end.1;
             &after[..after.len() - close.len()]
         } else {
-            let length = action_length(after).ok_or_else(|| wrong(Mistake::OpenAction))?;
+            let length = action_length(after)
+                .ok_or_else(|| error_here(TemplateErrorKind::UnclosedAction))?;
             let (mut inner, _) = after.split_at(length);
             trim = inner.ends_with(" -") || inner.ends_with("\n-") || inner.ends_with("\t-");
             if trim {
                 inner = &inner[..inner.len() - 1];
             }
-            pieces.push(Piece::Action(at, tokens(inner).map_err(wrong)?));
+            segments.push(TemplateSegment::Action(
+                action_line,
+                tokenize_action(inner).map_err(error_here)?,
+            ));
             &after[..length + 2]
         };
-        line = at + newlines(inner);
+        line = action_line + count_newlines(inner);
         rest = &after[inner.len()..];
     }
     let last = if trim { rest.trim_start() } else { rest };
     if !last.is_empty() {
-        pieces.push(Piece::Text(last.to_owned()));
+        segments.push(TemplateSegment::Text(last.to_owned()));
     }
-    Ok(pieces)
+    Ok(segments)
 }
 
-fn newlines(text: &str) -> usize {
+fn count_newlines(text: &str) -> usize {
     text.matches('\n').count()
 }
 
 /// Strips the trim marker `- ` from the text after `{{`, and returns whether it was present.
-fn opening(after: &str) -> (&str, bool) {
+fn strip_trim_marker(after: &str) -> (&str, bool) {
     let blank = |rest: &&str| rest.starts_with(char::is_whitespace);
     match after.strip_prefix('-').filter(blank) {
         Some(rest) => (&rest[1..], true),
@@ -97,48 +103,48 @@ fn action_length(text: &str) -> Option<usize> {
             return Some(at);
         }
         at += match rest.chars().next()? {
-            '"' | '`' => literal(rest).ok()?.1,
+            '"' | '`' => lex_string_literal(rest).ok()?.1,
             letter => letter.len_utf8(),
         };
     }
     None
 }
 
-fn tokens(action: &str) -> Result<Vec<Token>, Mistake> {
+fn tokenize_action(action: &str) -> Result<Vec<Token>, TemplateErrorKind> {
     let mut found = Vec::new();
     let (mut rest, mut blank) = (action, true);
     while let Some(first) = rest.chars().next() {
         let taken = if first.is_whitespace() {
             first.len_utf8()
         } else if first == '"' || first == '`' {
-            let (text, taken) = literal(rest)?;
+            let (text, taken) = lex_string_literal(rest)?;
             found.push(Token::Text(text));
             taken
         } else if first == '.' {
-            let name = word(&rest[1..]);
+            let name = leading_identifier(&rest[1..]);
             found.push(if name.is_empty() {
                 Token::Dot
             } else {
-                Token::Field { name: name.to_owned(), follows: !blank }
+                Token::Field { name: name.to_owned(), is_chained: !blank }
             });
             1 + name.len()
         } else if first == '$' {
-            let name = word(&rest[1..]);
+            let name = leading_identifier(&rest[1..]);
             found.push(Token::Variable(name.to_owned()));
             1 + name.len()
         } else if first.is_ascii_digit() || first == '-' || first == '+' {
-            let (number, taken) = number(rest)?;
+            let (number, taken) = lex_integer(rest)?;
             found.push(Token::Int(number));
             taken
-        } else if let Some(sign) = SIGNS.iter().find(|sign| rest.starts_with(**sign)) {
-            found.push(Token::Sign(sign));
+        } else if let Some(sign) = PUNCTUATION.iter().find(|sign| rest.starts_with(**sign)) {
+            found.push(Token::Punctuation(sign));
             sign.len()
         } else {
-            let name = word(rest);
+            let name = leading_identifier(rest);
             if name.is_empty() {
-                return Err(Mistake::UnknownCharacter(first));
+                return Err(TemplateErrorKind::UnknownCharacter(first));
             }
-            found.push(Token::Word(name.to_owned()));
+            found.push(Token::Identifier(name.to_owned()));
             name.len()
         };
         blank = first.is_whitespace() || matches!(first, '(' | '|' | ',' | '=');
@@ -147,23 +153,23 @@ fn tokens(action: &str) -> Result<Vec<Token>, Mistake> {
     Ok(found)
 }
 
-fn word(text: &str) -> &str {
+fn leading_identifier(text: &str) -> &str {
     let end = text.find(|letter: char| !letter.is_alphanumeric() && letter != '_');
     &text[..end.unwrap_or(text.len())]
 }
 
-fn number(text: &str) -> Result<(i64, usize), Mistake> {
+fn lex_integer(text: &str) -> Result<(i64, usize), TemplateErrorKind> {
     let end = text[1..].find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.');
     let number = &text[..end.map_or(text.len(), |end| end + 1)];
-    let value = number.parse().map_err(|_| Mistake::InvalidNumber(number.to_owned()))?;
+    let value = number.parse().map_err(|_| TemplateErrorKind::InvalidNumber(number.to_owned()))?;
     Ok((value, number.len()))
 }
 
 /// Parses the string literal at the start of `text`. Returns its value, and its length including
 /// the quotes.
-fn literal(text: &str) -> Result<(String, usize), Mistake> {
+fn lex_string_literal(text: &str) -> Result<(String, usize), TemplateErrorKind> {
     if let Some(raw) = text.strip_prefix('`') {
-        let (inner, _) = raw.split_once('`').ok_or(Mistake::OpenText)?;
+        let (inner, _) = raw.split_once('`').ok_or(TemplateErrorKind::UnterminatedString)?;
         return Ok((inner.to_owned(), inner.len() + 2));
     }
     let mut value = String::new();
@@ -171,15 +177,15 @@ fn literal(text: &str) -> Result<(String, usize), Mistake> {
     while let Some((at, letter)) = letters.next() {
         match letter {
             '"' => return Ok((value, at + 1)),
-            '\n' => return Err(Mistake::OpenText),
+            '\n' => return Err(TemplateErrorKind::UnterminatedString),
             '\\' => value.push(match letters.next().map(|(_, letter)| letter) {
                 Some('n') => '\n',
                 Some('t') => '\t',
                 Some(same @ ('"' | '\\')) => same,
-                other => return Err(Mistake::UnknownEscape(other.unwrap_or(' '))),
+                other => return Err(TemplateErrorKind::UnknownEscape(other.unwrap_or(' '))),
             }),
             letter => value.push(letter),
         }
     }
-    Err(Mistake::OpenText)
+    Err(TemplateErrorKind::UnterminatedString)
 }

@@ -18,12 +18,12 @@ mod printf;
 mod render;
 mod value;
 
-use self::parser::Node;
-pub use self::{error::TemplateError, keys::Keys, value::Value};
+use self::parser::TemplateNode;
+pub use self::{error::TemplateError, keys::TemplateKeys, value::TemplateValue};
 
 /// A parsed template.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Template(Vec<Node>);
+pub struct Template(Vec<TemplateNode>);
 
 impl Template {
     /// Parses a template.
@@ -38,7 +38,11 @@ impl Template {
     ///
     /// # Errors
     /// Fails if a key, a field or a function's argument is missing or has the wrong type.
-    pub fn render(&self, dot: &Value, keys: &Keys) -> Result<String, TemplateError> {
+    pub fn render(
+        &self,
+        dot: &TemplateValue,
+        keys: &TemplateKeys,
+    ) -> Result<String, TemplateError> {
         render::render(&self.0, dot, keys)
     }
 }

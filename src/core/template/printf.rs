@@ -1,8 +1,11 @@
 //! The subset of Go's `printf` that templates need: `%s %v %d %q %t %%`, with an optional width.
 
-use super::{error::Mistake, value::Value};
+use super::{error::TemplateErrorKind, value::TemplateValue};
 
-pub(super) fn printf(format: &str, arguments: &[Value]) -> Result<String, Mistake> {
+pub(super) fn printf(
+    format: &str,
+    arguments: &[TemplateValue],
+) -> Result<String, TemplateErrorKind> {
     let mut text = String::new();
     let mut arguments = arguments.iter();
     let mut letters = format.chars().peekable();
@@ -23,30 +26,33 @@ pub(super) fn printf(format: &str, arguments: &[Value]) -> Result<String, Mistak
             text.push('%');
             continue;
         }
-        let value = arguments.next().ok_or(Mistake::VerbWithoutArgument(verb))?;
-        let shown = match (verb, value) {
+        let value = arguments.next().ok_or(TemplateErrorKind::VerbWithoutArgument(verb))?;
+        let formatted = match (verb, value) {
             ('v', value) => value.to_string(),
-            ('s', Value::Text(text)) => text.clone(),
-            ('q', Value::Text(text)) => format!("{text:?}"),
-            ('d', Value::Int(number)) => number.to_string(),
-            ('t', Value::Bool(value)) => value.to_string(),
+            ('s', TemplateValue::Text(text)) => text.clone(),
+            ('q', TemplateValue::Text(text)) => format!("{text:?}"),
+            ('d', TemplateValue::Int(number)) => number.to_string(),
+            ('t', TemplateValue::Bool(value)) => value.to_string(),
             ('s' | 'q' | 'd' | 't', other) => {
-                return Err(Mistake::VerbMismatch { verb, kind: other.kind() });
+                return Err(TemplateErrorKind::VerbMismatch {
+                    verb,
+                    kind: other.type_description(),
+                });
             }
-            _ => return Err(Mistake::UnknownVerb(verb)),
+            _ => return Err(TemplateErrorKind::UnknownVerb(verb)),
         };
-        let gap = width.saturating_sub(shown.chars().count());
+        let gap = width.saturating_sub(formatted.chars().count());
         match (left, zeros) {
-            (true, _) => text.extend([shown, " ".repeat(gap)]),
-            (false, true) if verb == 'd' => match shown.strip_prefix('-') {
+            (true, _) => text.extend([formatted, " ".repeat(gap)]),
+            (false, true) if verb == 'd' => match formatted.strip_prefix('-') {
                 Some(digits) => text.extend(["-".to_owned(), "0".repeat(gap), digits.to_owned()]),
-                None => text.extend(["0".repeat(gap), shown]),
+                None => text.extend(["0".repeat(gap), formatted]),
             },
-            (false, _) => text.extend([" ".repeat(gap), shown]),
+            (false, _) => text.extend([" ".repeat(gap), formatted]),
         }
     }
     if arguments.next().is_some() {
-        return Err(Mistake::ExtraArguments);
+        return Err(TemplateErrorKind::ExtraArguments);
     }
     Ok(text)
 }

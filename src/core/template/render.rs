@@ -1,85 +1,116 @@
 //! Evaluates a template's syntax tree and produces the output text.
 
 use super::{
-    Keys,
-    error::{Mistake, TemplateError},
-    functions::call,
-    parser::{Block, Command, Kind, Node, Operand, Pipeline, What},
-    value::Value,
+    TemplateKeys,
+    error::{TemplateError, TemplateErrorKind},
+    functions::call_function,
+    parser::{
+        ControlBlock, ControlBlockKind, Operand, OperandTerm, Pipeline, PipelineCommand,
+        TemplateNode,
+    },
+    value::TemplateValue,
 };
 
-pub(super) fn render(nodes: &[Node], dot: &Value, keys: &Keys) -> Result<String, TemplateError> {
+pub(super) fn render(
+    nodes: &[TemplateNode],
+    dot: &TemplateValue,
+    keys: &TemplateKeys,
+) -> Result<String, TemplateError> {
     let variables = vec![(String::new(), dot.clone())];
-    let mut work = Work { keys, variables, text: String::new() };
-    work.nodes(nodes, dot)?;
-    Ok(work.text)
+    let mut renderer = TemplateRenderer { keys, variables, output: String::new() };
+    renderer.render_nodes(nodes, dot)?;
+    Ok(renderer.output)
 }
 
-struct Work<'a> {
-    keys: &'a Keys,
+struct TemplateRenderer<'a> {
+    keys: &'a TemplateKeys,
     /// The variables in scope, innermost last. The first is `$`.
-    variables: Vec<(String, Value)>,
-    text: String,
+    variables: Vec<(String, TemplateValue)>,
+    output: String,
 }
 
-impl Work<'_> {
+impl TemplateRenderer<'_> {
     /// Renders `nodes` in a new scope: variables declared in them are dropped afterwards.
-    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<(), TemplateError> {
+    fn render_nodes(
+        &mut self,
+        nodes: &[TemplateNode],
+        dot: &TemplateValue,
+    ) -> Result<(), TemplateError> {
         let outer = self.variables.len();
         for node in nodes {
             match node {
-                Node::Text(text) => self.text.push_str(text),
-                Node::Print(line, value) => {
-                    let value = self.value(value, dot).map_err(at(*line))?;
-                    self.text.push_str(&value.to_string());
+                TemplateNode::Text(text) => self.output.push_str(text),
+                TemplateNode::Print(line, value) => {
+                    let value = self.eval_pipeline(value, dot).map_err(error_on_line(*line))?;
+                    self.output.push_str(&value.to_string());
                 }
-                Node::Set { line, name, new, value } => {
-                    let value = self.value(value, dot).map_err(at(*line))?;
-                    self.set(name, *new, value).map_err(at(*line))?;
+                TemplateNode::Assign { line, name, declares: new, value } => {
+                    let value = self.eval_pipeline(value, dot).map_err(error_on_line(*line))?;
+                    self.assign_variable(name, *new, value).map_err(error_on_line(*line))?;
                 }
-                Node::Block(block) => self.block(block, dot)?,
+                TemplateNode::Block(block) => self.render_block(block, dot)?,
             }
         }
         self.variables.truncate(outer);
         Ok(())
     }
 
-    fn set(&mut self, name: &str, new: bool, value: Value) -> Result<(), Mistake> {
+    fn assign_variable(
+        &mut self,
+        name: &str,
+        new: bool,
+        value: TemplateValue,
+    ) -> Result<(), TemplateErrorKind> {
         if new {
             self.variables.push((name.to_owned(), value));
             return Ok(());
         }
         let known = self.variables.iter_mut().rev().find(|(known, _)| known == name);
-        known.ok_or_else(|| Mistake::UnknownVariable(name.to_owned()))?.1 = value;
+        known.ok_or_else(|| TemplateErrorKind::UnknownVariable(name.to_owned()))?.1 = value;
         Ok(())
     }
 
-    fn block(&mut self, block: &Block, dot: &Value) -> Result<(), TemplateError> {
-        let Block { line, kind, names, over, body, otherwise } = block;
-        let value = self.value(over, dot).map_err(at(*line))?;
+    fn render_block(
+        &mut self,
+        block: &ControlBlock,
+        dot: &TemplateValue,
+    ) -> Result<(), TemplateError> {
+        let ControlBlock {
+            line,
+            kind,
+            variables: names,
+            subject: over,
+            body,
+            else_body: otherwise,
+        } = block;
+        let value = self.eval_pipeline(over, dot).map_err(error_on_line(*line))?;
         let outer = self.variables.len();
         match (kind, &value) {
-            (Kind::Range, Value::List(list)) if !list.is_empty() => {
-                for (index, each) in (0..).zip(list) {
-                    let made = [Value::Int(index), each.clone()];
-                    let skipped = made.len() - names.len();
+            (ControlBlockKind::Range, TemplateValue::List(list)) if !list.is_empty() => {
+                for (index, item) in (0..).zip(list) {
+                    let bindings = [TemplateValue::Int(index), item.clone()];
+                    let skipped = bindings.len() - names.len();
                     self.variables
-                        .extend(names.iter().cloned().zip(made.into_iter().skip(skipped)));
-                    self.nodes(body, each)?;
+                        .extend(names.iter().cloned().zip(bindings.into_iter().skip(skipped)));
+                    self.render_nodes(body, item)?;
                     self.variables.truncate(outer);
                 }
             }
-            (Kind::Range, Value::List(_)) => self.nodes(otherwise, dot)?,
-            (Kind::Range, other) => {
-                return Err(at(*line)(Mistake::RangeNeedsList(other.kind())));
+            (ControlBlockKind::Range, TemplateValue::List(_)) => {
+                self.render_nodes(otherwise, dot)?
             }
-            (Kind::If | Kind::With, _) => {
+            (ControlBlockKind::Range, other) => {
+                return Err(error_on_line(*line)(TemplateErrorKind::RangeNeedsList(
+                    other.type_description(),
+                )));
+            }
+            (ControlBlockKind::If | ControlBlockKind::With, _) => {
                 self.variables.extend(names.iter().map(|name| (name.clone(), value.clone())));
-                let inner = if *kind == Kind::With { &value } else { dot };
-                if value.is_true() {
-                    self.nodes(body, inner)?;
+                let inner = if *kind == ControlBlockKind::With { &value } else { dot };
+                if value.is_truthy() {
+                    self.render_nodes(body, inner)?;
                 } else {
-                    self.nodes(otherwise, dot)?;
+                    self.render_nodes(otherwise, dot)?;
                 }
                 self.variables.truncate(outer);
             }
@@ -87,57 +118,68 @@ impl Work<'_> {
         Ok(())
     }
 
-    fn value(&self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Mistake> {
+    fn eval_pipeline(
+        &self,
+        pipeline: &Pipeline,
+        dot: &TemplateValue,
+    ) -> Result<TemplateValue, TemplateErrorKind> {
         let mut piped = None;
         for command in pipeline {
-            piped = Some(self.command(command, dot, piped)?);
+            piped = Some(self.eval_command(command, dot, piped)?);
         }
-        piped.ok_or(Mistake::MissingValue)
+        piped.ok_or(TemplateErrorKind::MissingValue)
     }
 
-    fn command(
+    fn eval_command(
         &self,
-        command: &Command,
-        dot: &Value,
-        piped: Option<Value>,
-    ) -> Result<Value, Mistake> {
+        command: &PipelineCommand,
+        dot: &TemplateValue,
+        piped: Option<TemplateValue>,
+    ) -> Result<TemplateValue, TemplateErrorKind> {
         let [first, rest @ ..] = command.as_slice() else {
-            return Err(Mistake::MissingValue);
+            return Err(TemplateErrorKind::MissingValue);
         };
-        let function = match &first.what {
-            What::Function(name) => name,
-            _ if rest.is_empty() && piped.is_none() => return self.operand(first, dot),
-            _ => return Err(Mistake::NotAFunction),
+        let function = match &first.term {
+            OperandTerm::Function(name) => name,
+            _ if rest.is_empty() && piped.is_none() => return self.eval_operand(first, dot),
+            _ => return Err(TemplateErrorKind::NotAFunction),
         };
         let mut arguments = Vec::with_capacity(rest.len() + 1);
         for operand in rest {
-            arguments.push(self.operand(operand, dot)?);
+            arguments.push(self.eval_operand(operand, dot)?);
         }
         arguments.extend(piped);
-        fields(call(function, &arguments, self.keys)?, &first.fields)
+        select_fields(call_function(function, &arguments, self.keys)?, &first.fields)
     }
 
-    fn operand(&self, operand: &Operand, dot: &Value) -> Result<Value, Mistake> {
-        let value = match &operand.what {
-            What::Dot => dot.clone(),
-            What::Variable(name) => {
+    fn eval_operand(
+        &self,
+        operand: &Operand,
+        dot: &TemplateValue,
+    ) -> Result<TemplateValue, TemplateErrorKind> {
+        let value = match &operand.term {
+            OperandTerm::Dot => dot.clone(),
+            OperandTerm::Variable(name) => {
                 let known = self.variables.iter().rev().find(|(known, _)| known == name);
-                known.ok_or_else(|| Mistake::UnknownVariable(name.clone()))?.1.clone()
+                known.ok_or_else(|| TemplateErrorKind::UnknownVariable(name.clone()))?.1.clone()
             }
-            What::Text(text) => Value::Text(text.clone()),
-            What::Int(number) => Value::Int(*number),
-            What::Bool(value) => Value::Bool(*value),
-            What::Function(name) => call(name, &[], self.keys)?,
-            What::Inner(pipeline) => self.value(pipeline, dot)?,
+            OperandTerm::Text(text) => TemplateValue::Text(text.clone()),
+            OperandTerm::Int(number) => TemplateValue::Int(*number),
+            OperandTerm::Bool(value) => TemplateValue::Bool(*value),
+            OperandTerm::Function(name) => call_function(name, &[], self.keys)?,
+            OperandTerm::Parenthesized(pipeline) => self.eval_pipeline(pipeline, dot)?,
         };
-        fields(value, &operand.fields)
+        select_fields(value, &operand.fields)
     }
 }
 
-fn fields(value: Value, fields: &[String]) -> Result<Value, Mistake> {
+fn select_fields(
+    value: TemplateValue,
+    fields: &[String],
+) -> Result<TemplateValue, TemplateErrorKind> {
     fields.iter().try_fold(value, |value, field| value.field(field))
 }
 
-fn at(line: usize) -> impl Fn(Mistake) -> TemplateError {
-    move |mistake| TemplateError { line, mistake }
+fn error_on_line(line: usize) -> impl Fn(TemplateErrorKind) -> TemplateError {
+    move |mistake| TemplateError { line, kind: mistake }
 }

@@ -27,8 +27,8 @@ pub enum Precision {
 pub fn duration(length: Duration, precision: Precision) -> String {
     let secs = length.as_secs();
     match precision {
-        Precision::Exact => in_units(length, DURATION_UNITS.len()),
-        Precision::TwoUnits => in_units(Duration::from_secs(secs), 2),
+        Precision::Exact => format_in_units(length, DURATION_UNITS.len()),
+        Precision::TwoUnits => format_in_units(Duration::from_secs(secs), 2),
         Precision::OneUnit => match secs {
             0..120 => format!("{secs} s"),
             120..7200 => format!("{} min", secs / 60),
@@ -42,14 +42,14 @@ pub fn duration(length: Duration, precision: Precision) -> String {
     }
 }
 
-fn in_units(length: Duration, most: usize) -> String {
+fn format_in_units(length: Duration, max_units: usize) -> String {
     let mut left = length.as_millis();
     let parts = DURATION_UNITS.into_iter().filter_map(|(unit, millis)| {
         let count = left / u128::from(millis);
         left %= u128::from(millis);
         (count > 0).then(|| format!("{count}{unit}"))
     });
-    let parts: Vec<String> = parts.take(most).collect();
+    let parts: Vec<String> = parts.take(max_units).collect();
     if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
 }
 
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn each_precision_cuts_off_the_rest() {
+    fn each_precision_truncates_the_remainder() {
         use Precision::{Exact, OneUnit, Seconds, TwoUnits};
         for (millis, shown) in [
             (0, ["0s", "0s", "0 s", "0 s"]),
@@ -102,16 +102,16 @@ mod tests {
     }
 
     #[test]
-    fn ages_read_like_speech() {
+    fn ages_are_relative_and_future_times_are_absolute() {
         let now = at("2026-11-23T10:00:00Z");
-        for (then, said) in [
+        for (then, expected) in [
             ("2026-11-23T09:59:58Z", "just now"),
             ("2026-11-23T09:59:30Z", "30s ago"),
             ("2026-11-23T09:00:00Z", "1h 0m ago"),
             ("2026-11-20T08:00:00Z", "3d 2h ago"),
             ("2026-11-23T11:00:00Z", "2026-11-23T11:00:00Z"),
         ] {
-            assert_eq!(ago(at(then), now), said);
+            assert_eq!(ago(at(then), now), expected);
         }
     }
 }

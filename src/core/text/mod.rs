@@ -6,14 +6,15 @@ mod untrusted;
 
 pub use self::{
     durations::{DURATION_UNITS, Precision, ago, duration, elapsed},
-    times::{TimeStyle, localize, time, utc},
+    times::{TimeStyle, localize_timestamps, time, utc},
     untrusted::{
-        Replacement, argument, cut, head, line, one_line, printable, some, steers_terminal,
+        Replacement, abbreviated_list, is_terminal_control, one_line, sanitize, sanitized_prefix,
+        shell_quote, truncate, truncated_line,
     },
 };
 
 /// Formats a count as `1 machine` or `2 machines`.
 #[must_use]
-pub fn machines(count: usize) -> String {
+pub fn machine_count(count: usize) -> String {
     format!("{count} machine{}", if count == 1 { "" } else { "s" })
 }

@@ -3,7 +3,7 @@
 use jiff::{Timestamp, tz::TimeZone};
 
 /// The length of a timestamp such as `2026-11-23T10:00:00`, without fraction or zone.
-const LENGTH: usize = 19;
+const TIMESTAMP_LENGTH: usize = 19;
 
 /// The display format of a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,13 +47,13 @@ pub fn utc(at: Timestamp) -> String {
 /// and do not carry the timestamps separately, so the text has to be scanned. Code that has a
 /// [`Timestamp`] and a zone should call [`time`] instead.
 #[must_use]
-pub fn localize(text: &str, zone: &TimeZone) -> String {
+pub fn localize_timestamps(text: &str, zone: &TimeZone) -> String {
     let mut shown = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(digit) = rest.find(|letter: char| letter.is_ascii_digit()) {
         let (before, from) = rest.split_at(digit);
         shown.push_str(before);
-        let length = if let Some((at, length)) = instant(from) {
+        let length = if let Some((at, length)) = parse_leading_timestamp(from) {
             shown.push_str(&time(at, zone, TimeStyle::Full));
             length
         } else {
@@ -68,20 +68,21 @@ pub fn localize(text: &str, zone: &TimeZone) -> String {
 }
 
 /// Parses a UTC timestamp at the start of `text`, and returns it with its length in bytes.
-fn instant(text: &str) -> Option<(Timestamp, usize)> {
-    let whole = text.get(..LENGTH)?;
-    let like = |(letter, form): (u8, u8)| match form {
+fn parse_leading_timestamp(text: &str) -> Option<(Timestamp, usize)> {
+    let prefix = text.get(..TIMESTAMP_LENGTH)?;
+    let matches_pattern = |(letter, form): (u8, u8)| match form {
         b'0' => letter.is_ascii_digit(),
         b'T' => letter == b'T' || letter == b' ',
         form => letter == form,
     };
-    if !whole.bytes().zip(*b"0000-00-00T00:00:00").all(like) {
+    if !prefix.bytes().zip(*b"0000-00-00T00:00:00").all(matches_pattern) {
         return None;
     }
-    let fraction = text[LENGTH..].bytes().take_while(|byte| *byte == b'.' || byte.is_ascii_digit());
-    let length = LENGTH + fraction.count() + 1;
-    let said = text.get(..length).filter(|said| said.ends_with('Z'))?;
-    Some((said.parse().ok()?, length))
+    let fraction =
+        text[TIMESTAMP_LENGTH..].bytes().take_while(|byte| *byte == b'.' || byte.is_ascii_digit());
+    let length = TIMESTAMP_LENGTH + fraction.count() + 1;
+    let timestamp = text.get(..length).filter(|candidate| candidate.ends_with('Z'))?;
+    Some((timestamp.parse().ok()?, length))
 }
 
 #[cfg(test)]
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_style_shows_the_time_of_the_zone() {
+    fn each_style_formats_local_time() {
         let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         for (at, style, shown) in [
             ("2026-12-23T23:10:00Z", TimeStyle::Full, "2026-12-24 00:10:00 CET"),
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn instants_are_shown_in_the_zone_without_fractions_and_all_else_stays() {
+    fn utc_timestamps_are_localized_and_other_text_is_unchanged() {
         let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         for (text, shown) in [
             ("the next opens at 2026-12-24T01:00:00Z", "the next opens at 2026-12-24 02:00:00 CET"),
@@ -115,7 +116,7 @@ mod tests {
             ("für 1 ü", "für 1 ü"),
             ("", ""),
         ] {
-            assert_eq!(localize(text, &berlin), shown);
+            assert_eq!(localize_timestamps(text, &berlin), shown);
         }
     }
 }

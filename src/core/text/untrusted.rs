@@ -25,49 +25,54 @@ impl Replacement {
 /// Returns whether `character` can move the cursor, start an escape sequence, or reorder the text
 /// around it.
 #[must_use]
-pub fn steers_terminal(letter: char) -> bool {
-    letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+pub fn is_terminal_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Replaces the terminal control characters in `text`, except for those in `keep`.
 #[must_use]
-pub fn printable(text: &str, replacement: Replacement, keep: &[char]) -> String {
-    text.replace(|letter| steers_terminal(letter) && !keep.contains(&letter), replacement.text())
+pub fn sanitize(text: &str, replacement: Replacement, keep: &[char]) -> String {
+    text.replace(
+        |letter| is_terminal_control(letter) && !keep.contains(&letter),
+        replacement.text(),
+    )
 }
 
 /// Returns `text` as a single line, with each terminal control character replaced by a space.
 #[must_use]
 pub fn one_line(text: &str) -> String {
-    printable(text, Replacement::Space, &[])
+    sanitize(text, Replacement::Space, &[])
 }
 
 /// Sanitises `text` like [`one_line`], and truncates it to at most `max_bytes`.
 #[must_use]
-pub fn line(text: &str, most: usize) -> String {
-    cut(&one_line(text), most)
+pub fn truncated_line(text: &str, max_bytes: usize) -> String {
+    truncate(&one_line(text), max_bytes)
 }
 
 /// Returns the first `max_chars` characters of `text` as a sanitised single line, without an
 /// ellipsis.
 #[must_use]
-pub fn head(text: &str, replacement: Replacement, most: usize) -> String {
-    printable(text, replacement, &[]).chars().take(most).collect()
+pub fn sanitized_prefix(text: &str, replacement: Replacement, max_chars: usize) -> String {
+    sanitize(text, replacement, &[]).chars().take(max_chars).collect()
 }
 
 /// Truncates `text` to at most `max_bytes`, ending with an ellipsis if anything was removed.
 #[must_use]
-pub fn cut(text: &str, most: usize) -> String {
-    if text.len() <= most {
+pub fn truncate(text: &str, max_bytes: usize) -> String {
+    if text.len() <= max_bytes {
         return text.to_owned();
     }
-    let start = (0..=most.saturating_sub('…'.len_utf8())).rev().find_map(|end| text.get(..end));
+    let start =
+        (0..=max_bytes.saturating_sub('…'.len_utf8())).rev().find_map(|end| text.get(..end));
     format!("{}…", start.unwrap_or_default())
 }
 
 /// Lists the first `max_names` names and counts the rest, as in `a, b, c and 7 more`.
-pub fn some<'a>(names: impl IntoIterator<Item = &'a str>, most: usize) -> String {
+pub fn abbreviated_list<'a>(names: impl IntoIterator<Item = &'a str>, max_names: usize) -> String {
     let mut names = names.into_iter();
-    let first: Vec<String> = names.by_ref().take(most).map(|name| line(name, 80)).collect();
+    let first: Vec<String> =
+        names.by_ref().take(max_names).map(|name| truncated_line(name, 80)).collect();
     match names.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
@@ -76,11 +81,11 @@ pub fn some<'a>(names: impl IntoIterator<Item = &'a str>, most: usize) -> String
 
 /// Quotes `word` as a single argument of a command that a user will paste into a shell.
 #[must_use]
-pub fn argument(word: &str) -> String {
+pub fn shell_quote(word: &str) -> String {
     if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {
         return word.to_owned();
     }
-    format!("'{}'", line(word, 256).replace('\'', r"'\''"))
+    format!("'{}'", truncated_line(word, 256).replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
@@ -88,10 +93,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steering_characters_are_replaced_unless_they_are_kept() {
+    fn control_characters_are_replaced_unless_kept() {
         let text = "a\x1b[2J\u{202e}ü\n\tb";
         assert_eq!(one_line(text), "a [2J ü  b");
-        assert_eq!(printable(text, Replacement::Mark, &['\n']), "a\u{fffd}[2J\u{fffd}ü\n\u{fffd}b");
-        assert_eq!(head(text, Replacement::Nothing, 5), "a[2Jü");
+        assert_eq!(sanitize(text, Replacement::Mark, &['\n']), "a\u{fffd}[2J\u{fffd}ü\n\u{fffd}b");
+        assert_eq!(sanitized_prefix(text, Replacement::Nothing, 5), "a[2Jü");
     }
 }

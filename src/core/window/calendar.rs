@@ -9,7 +9,7 @@ use jiff::{
     tz::{AmbiguousOffset, AmbiguousTimestamp, TimeZone},
 };
 
-use super::definition::{Freeze, LONGEST_WINDOW, Monthly, Window};
+use super::definition::{Freeze, MAX_WINDOW_LENGTH, MonthlyWeekday, Window};
 
 /// One concrete occurrence of a window or freeze, from `opens` (inclusive) to `closes` (exclusive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,39 +21,45 @@ pub(super) struct Occurrence {
 impl Window {
     /// Returns the window's occurrences near `instant`. They include every occurrence that contains
     /// `instant` or ends at it, and possibly others.
-    pub(super) fn around(&self, instant: Timestamp) -> impl Iterator<Item = Occurrence> + '_ {
+    pub(super) fn occurrences_around(
+        &self,
+        instant: Timestamp,
+    ) -> impl Iterator<Item = Occurrence> + '_ {
         // Search a few extra days: a time zone may skip an entire date (Apia, 2011), and a skipped
         // start time takes effect on the day after its own date.
-        let first = self.date_at(earlier(instant, self.length())).saturating_sub(days(2));
+        let first = self.date_at(sub_saturating(instant, self.length())).saturating_sub(days(2));
         let last = self.date_at(instant).saturating_add(days(1));
-        dates(first, last).filter_map(|date| self.on(date))
+        date_range(first, last).filter_map(|date| self.occurrence_on(date))
     }
 
     /// Returns whether the window is open at `instant`.
     pub(super) fn contains(&self, instant: Timestamp) -> bool {
-        self.around(instant).any(|found| found.opens <= instant && instant < found.closes)
+        self.occurrences_around(instant)
+            .any(|found| found.opens <= instant && instant < found.closes)
     }
 
     /// Returns when the window next opens, strictly after `instant`.
-    pub(super) fn opens_after(&self, instant: Timestamp) -> Option<Timestamp> {
+    pub(super) fn next_opening_after(&self, instant: Timestamp) -> Option<Timestamp> {
         let first = self.date_at(instant).saturating_sub(days(2));
         // A monthly rule such as "the fifth Monday" can recur up to seventeen weeks apart.
-        let reach = if self.monthly.is_empty() { 11 } else { 17 * 7 + 4 };
-        let last = first.saturating_add(days(reach));
-        dates(first, last)
-            .filter_map(|date| self.on(date))
+        let search_days = if self.monthly.is_empty() { 11 } else { 17 * 7 + 4 };
+        let last = first.saturating_add(days(search_days));
+        date_range(first, last)
+            .filter_map(|date| self.occurrence_on(date))
             .map(|found| found.opens)
             .find(|opens| *opens > instant)
     }
 
     /// Returns the occurrence that starts on `date`, if the window opens on that day.
-    fn on(&self, date: Date) -> Option<Occurrence> {
-        if !self.days.contains(&date.weekday()) && !self.monthly.iter().any(|day| day.is(date)) {
+    fn occurrence_on(&self, date: Date) -> Option<Occurrence> {
+        if !self.days.contains(&date.weekday())
+            && !self.monthly.iter().any(|day| day.matches_date(date))
+        {
             return None;
         }
         let opens = first_instant(&self.zone, date.to_datetime(self.start));
         let Some(end) = self.end else {
-            return Some(Occurrence { opens, closes: later(opens, self.length()) });
+            return Some(Occurrence { opens, closes: add_saturating(opens, self.length()) });
         };
         let last = if end > self.start { date } else { date.tomorrow().ok()? };
         let closes = first_instant(&self.zone, last.to_datetime(end));
@@ -62,7 +68,7 @@ impl Window {
     }
 
     fn length(&self) -> Duration {
-        self.length.min(LONGEST_WINDOW)
+        self.length.min(MAX_WINDOW_LENGTH)
     }
 
     fn date_at(&self, instant: Timestamp) -> Date {
@@ -70,9 +76,9 @@ impl Window {
     }
 }
 
-impl Monthly {
-    fn is(self, date: Date) -> bool {
-        date.nth_weekday_of_month(self.which, self.day).is_ok_and(|day| day == date)
+impl MonthlyWeekday {
+    fn matches_date(self, date: Date) -> bool {
+        date.nth_weekday_of_month(self.nth, self.day).is_ok_and(|day| day == date)
     }
 }
 
@@ -94,9 +100,9 @@ pub(super) fn first_instant(zone: &TimeZone, at: DateTime) -> Timestamp {
     let found = zone.to_ambiguous_timestamp(at);
     match found.offset() {
         AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => {
-            or_bound(found.earlier(), at)
+            clamp_to_supported_range(found.earlier(), at)
         }
-        AmbiguousOffset::Gap { .. } => jump(zone, found),
+        AmbiguousOffset::Gap { .. } => clock_change_instant(zone, found),
     }
 }
 
@@ -105,17 +111,17 @@ fn last_instant(zone: &TimeZone, at: DateTime) -> Timestamp {
     let found = zone.to_ambiguous_timestamp(at);
     match found.offset() {
         AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => {
-            or_bound(found.later(), at)
+            clamp_to_supported_range(found.later(), at)
         }
-        AmbiguousOffset::Gap { .. } => jump(zone, found),
+        AmbiguousOffset::Gap { .. } => clock_change_instant(zone, found),
     }
 }
 
 /// Returns the instant of the clock change that skips the given local time. The change lies after
 /// that time read with the new UTC offset, and at or before that time read with the old offset.
-fn jump(zone: &TimeZone, skipped: AmbiguousTimestamp) -> Timestamp {
+fn clock_change_instant(zone: &TimeZone, skipped: AmbiguousTimestamp) -> Timestamp {
     let (Ok(before), Ok(after)) = (skipped.earlier(), skipped.later()) else {
-        return or_bound(skipped.later(), skipped.datetime());
+        return clamp_to_supported_range(skipped.later(), skipped.datetime());
     };
     let offset = zone.to_offset(after);
     zone.following(before)
@@ -126,18 +132,18 @@ fn jump(zone: &TimeZone, skipped: AmbiguousTimestamp) -> Timestamp {
 }
 
 /// Clamps a local time that is outside the supported range to the earliest or the latest timestamp.
-fn or_bound(found: Result<Timestamp, jiff::Error>, at: DateTime) -> Timestamp {
+fn clamp_to_supported_range(found: Result<Timestamp, jiff::Error>, at: DateTime) -> Timestamp {
     let bound = if at.year() < 0 { Timestamp::MIN } else { Timestamp::MAX };
     found.unwrap_or(bound)
 }
 
 /// Returns `instant + by`, saturating at the latest supported timestamp.
-pub(super) fn later(instant: Timestamp, by: Duration) -> Timestamp {
+pub(super) fn add_saturating(instant: Timestamp, by: Duration) -> Timestamp {
     instant.saturating_add(by).unwrap_or(Timestamp::MAX)
 }
 
 /// Returns `instant − by`, saturating at the earliest supported timestamp.
-pub(super) fn earlier(instant: Timestamp, by: Duration) -> Timestamp {
+pub(super) fn sub_saturating(instant: Timestamp, by: Duration) -> Timestamp {
     instant.saturating_sub(by).unwrap_or(Timestamp::MIN)
 }
 
@@ -145,7 +151,7 @@ fn days(count: i64) -> Days {
     Days::new().days(count)
 }
 
-fn dates(first: Date, last: Date) -> impl Iterator<Item = Date> {
+fn date_range(first: Date, last: Date) -> impl Iterator<Item = Date> {
     std::iter::successors(Some(first), |date| date.tomorrow().ok())
         .take_while(move |date| *date <= last)
 }

@@ -9,17 +9,17 @@ use jiff::{
 
 /// How far the schedule is searched for the start or end of an opening: a year, to cover every
 /// clock change, plus a month. An opening that extends further counts as unbounded.
-pub const HORIZON: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+pub const SEARCH_HORIZON: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
 /// The maximum length of a maintenance window. Longer windows are truncated.
-pub const LONGEST_WINDOW: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub const MAX_WINDOW_LENGTH: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// A day that recurs every month, such as the second Tuesday.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Monthly {
+pub struct MonthlyWeekday {
     /// Which occurrence of the weekday in the month, counted from 1; −1 is the last. Not every
     /// month has a fifth.
-    pub which: i8,
+    pub nth: i8,
     pub day: Weekday,
 }
 
@@ -30,7 +30,7 @@ pub struct Window {
     /// [`Self::monthly`] is non-empty.
     pub days: Vec<Weekday>,
     /// Additional days of each month on which the window opens.
-    pub monthly: Vec<Monthly>,
+    pub monthly: Vec<MonthlyWeekday>,
     /// The local time at which the window opens.
     pub start: Time,
     /// The window's length in elapsed time: more than zero, and at most [`MAX_WINDOW_LENGTH`].

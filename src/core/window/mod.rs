@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use jiff::{Timestamp, tz::TimeZone};
 
-use self::{calendar::later, openings::View};
+use self::{calendar::add_saturating, openings::ScheduleSearch};
 pub use self::{
-    definition::{Freeze, HORIZON, LONGEST_WINDOW, Monthly, Window},
-    openings::{Openings, Span},
+    definition::{Freeze, MAX_WINDOW_LENGTH, MonthlyWeekday, SEARCH_HORIZON, Window},
+    openings::{OpenPeriod, Openings},
 };
 
 /// The times at which this node may be taken down. Without any windows, every time outside a freeze
@@ -43,7 +43,7 @@ pub struct Schedule {
 
 /// Whether the schedule allows a cycle to start at a given instant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Opening {
+pub enum WindowStatus {
     /// A cycle may begin now.
     Open {
         /// When the window closes; `None` if not within [`SEARCH_HORIZON`].
@@ -53,7 +53,7 @@ pub enum Opening {
     OpenButWaiting {
         /// When the window closes; `None` if not within [`SEARCH_HORIZON`].
         closes: Option<Timestamp>,
-        why: NotYet,
+        why: WindowWaitReason,
         /// When a cycle may next start; `None` if not within [`SEARCH_HORIZON`].
         next: Option<Timestamp>,
     },
@@ -73,14 +73,14 @@ pub enum Opening {
 
 /// Why a cycle may not start although a maintenance window is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotYet {
+pub enum WindowWaitReason {
     /// This node's staggered start time has not been reached yet.
     Spread,
     /// Less than `min_remaining` of the window is left.
     TooShort,
 }
 
-impl Opening {
+impl WindowStatus {
     /// Returns whether a cycle may start now.
     #[must_use]
     pub fn may_begin(&self) -> bool {
@@ -98,23 +98,25 @@ impl Schedule {
     /// (last). The node may start from *opening + position × min(spread, length of the opening −
     /// `min_remaining`)*, in whole seconds. Positions outside 0 to 1 are clamped, and NaN counts as 0.
     #[must_use]
-    pub fn at(&self, now: Timestamp, place: f64) -> Opening {
-        let view = View::new(&self.windows, &self.freezes, now);
-        let next = |from| view.openings(from).find_map(|span| self.first_moment(span, place));
-        if let Some(reason) = view.frozen(now) {
-            return Opening::Frozen { reason, next: next(now) };
+    pub fn status_at(&self, now: Timestamp, position: f64) -> WindowStatus {
+        let view = ScheduleSearch::new(&self.windows, &self.freezes, now);
+        let next = |from| view.openings(from).find_map(|span| self.earliest_start(span, position));
+        if let Some(reason) = view.freeze_reason(now) {
+            return WindowStatus::Frozen { reason, next: next(now) };
         }
-        let Some(span) = view.containing(now) else {
-            return Opening::Closed { next: next(now) };
+        let Some(span) = view.opening_containing(now) else {
+            return WindowStatus::Closed { next: next(now) };
         };
         let closes = span.closes;
         let after = || closes.and_then(next);
-        let wait = |why, next| Opening::OpenButWaiting { closes, why, next };
-        match self.first_moment(span, place) {
-            None => wait(NotYet::TooShort, after()),
-            Some(begin) if now < begin => wait(NotYet::Spread, Some(begin)),
-            Some(_) if !self.enough_left(now, span) => wait(NotYet::TooShort, after()),
-            Some(_) => Opening::Open { closes },
+        let wait = |why, next| WindowStatus::OpenButWaiting { closes, why, next };
+        match self.earliest_start(span, position) {
+            None => wait(WindowWaitReason::TooShort, after()),
+            Some(begin) if now < begin => wait(WindowWaitReason::Spread, Some(begin)),
+            Some(_) if !self.has_enough_time_left(now, span) => {
+                wait(WindowWaitReason::TooShort, after())
+            }
+            Some(_) => WindowStatus::Open { closes },
         }
     }
 
@@ -122,23 +124,24 @@ impl Schedule {
     /// `min_remaining`. A cycle that has already started uses this check before it reboots.
     #[must_use]
     pub fn contains(&self, now: Timestamp) -> bool {
-        let view = View::new(&self.windows, &self.freezes, now);
-        view.frozen(now).is_none() && view.covered(now)
+        let view = ScheduleSearch::new(&self.windows, &self.freezes, now);
+        view.freeze_reason(now).is_none() && view.is_in_window(now)
     }
 
     /// Returns the periods in which maintenance is allowed, starting with the one that contains
     /// `now`, if any. Overlapping and adjoining windows are merged, and freezes are cut out.
     #[must_use]
     pub fn openings(&self, now: Timestamp) -> Openings<'_> {
-        let view = View::new(&self.windows, &self.freezes, now);
-        let current = if view.frozen(now).is_none() { view.containing(now) } else { None };
+        let view = ScheduleSearch::new(&self.windows, &self.freezes, now);
+        let current =
+            if view.freeze_reason(now).is_none() { view.opening_containing(now) } else { None };
         Openings::new(view, current, now)
     }
 
     /// Returns when a node at `position` in the staggered order may start within `span`, or `None`
     /// if the span is shorter than `min_remaining`.
     #[must_use]
-    pub fn first_moment(&self, span: Span, place: f64) -> Option<Timestamp> {
+    pub fn earliest_start(&self, span: OpenPeriod, position: f64) -> Option<Timestamp> {
         let Some(opens) = span.opens else {
             return Some(Timestamp::MIN);
         };
@@ -146,7 +149,7 @@ impl Schedule {
             Some(length) => self.spread.min(length.checked_sub(self.min_remaining)?),
             None => self.spread,
         };
-        Some(later(opens, share(room.min(HORIZON), place)))
+        Some(add_saturating(opens, fraction_of(room.min(SEARCH_HORIZON), position)))
     }
 
     /// Returns the time zone in which to display `instant`: that of the first window that contains
@@ -158,13 +161,13 @@ impl Schedule {
         window.or(self.freezes.first().map(|freeze| &freeze.zone))
     }
 
-    fn enough_left(&self, now: Timestamp, span: Span) -> bool {
-        span.closes.is_none_or(|closes| later(now, self.min_remaining) <= closes)
+    fn has_enough_time_left(&self, now: Timestamp, span: OpenPeriod) -> bool {
+        span.closes.is_none_or(|closes| add_saturating(now, self.min_remaining) <= closes)
     }
 }
 
 /// Returns `position` × `total`, rounded down to whole seconds and never more than `total`.
-fn share(whole: Duration, place: f64) -> Duration {
-    let place = if place.is_nan() { 0.0 } else { place.clamp(0.0, 1.0) };
-    Duration::from_secs(whole.mul_f64(place).min(whole).as_secs())
+fn fraction_of(total: Duration, position: f64) -> Duration {
+    let position = if position.is_nan() { 0.0 } else { position.clamp(0.0, 1.0) };
+    Duration::from_secs(total.mul_f64(position).min(total).as_secs())
 }

@@ -7,14 +7,16 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    container::by_policy,
-    record::{Engine, Policy, Record, RecordedContainer, RecordedUnit, Unit, Units},
-    restore_policy::Restore,
+    container::engine_starts_at_boot,
+    record::{
+        Engine, RecordedContainer, RecordedUnit, RestartPolicy, SystemdUnit, Units, WorkloadRecord,
+    },
+    restore_policy::RestoreMode,
 };
 
 /// Returns whether the unit's file was created under `/run` and will be gone after a reboot. Units
 /// from generators, including netplan, do not count, because they are generated again at each boot.
-fn is_made_for_this_boot(unit: &RecordedUnit) -> bool {
+fn has_volatile_unit_file(unit: &RecordedUnit) -> bool {
     unit.file.starts_with("/run/")
         && !unit.file.contains("/systemd/generator")
         && !unit.name.starts_with("netplan-")
@@ -26,25 +28,26 @@ pub const PODMAN_RESTART: &str = "podman-restart.service";
 /// Whether and how a workload comes back after a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Comes {
+pub enum AfterReboot {
     /// systemd or the container engine starts the workload. lockkeeper starts it only if they fail
     /// to.
     ByItself,
     /// Only lockkeeper starts the workload again.
-    #[serde(rename = "started")] Started,
+    #[serde(rename = "started")]
+    StartedByLockkeeper,
     /// The workload stays down, because it is configured that way or lockkeeper must not start it.
     LeftDown,
     /// Nothing can start the workload again after a reboot.
     Lost,
 }
 
-impl Comes {
+impl AfterReboot {
     /// Returns the text for the "comes back" column of `rebootctl workloads`.
     #[must_use]
-    pub const fn words(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::ByItself => "by itself",
-            Self::Started => "lockkeeper",
+            Self::StartedByLockkeeper => "lockkeeper",
             Self::LeftDown => "left down",
             Self::Lost => "LOST",
         }
@@ -53,147 +56,173 @@ impl Comes {
 
 /// A snapshot of systemd's dependency graph, used to predict which units start at boot.
 #[derive(Clone, Debug, Default)]
-pub struct Boot {
+pub struct BootGraph {
     /// The active units that may be workloads, all targets, and [`PODMAN_RESTART`].
     pub units: Units,
     /// The unit that `default.target` resolves to.
-    pub default: String,
+    pub default_target: String,
     /// Virtual machines and `systemd-nspawn` containers that nothing starts again after a reboot.
-    pub machines: Vec<Machine>,
+    pub machines: Vec<GuestMachine>,
     /// When the current boot finished.
-    pub ready: Option<Timestamp>,
+    pub finished_at: Option<Timestamp>,
     /// The dependency graph of root's user manager (`systemctl --user`), if it runs and is
     /// relevant.
-    pub root: Option<Box<Self>>,
+    pub root_user_manager: Option<Box<Self>>,
     /// Whether lingering is enabled for root, so that root's user manager starts at boot.
     pub root_lingers: bool,
 }
 
 /// A virtual machine or container that is registered with systemd-machined on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Machine {
+pub struct GuestMachine {
     pub name: String,
     /// Why the guest will not be started again after a reboot.
     pub why: &'static str,
 }
 
-impl Boot {
+impl BootGraph {
     /// Returns the unit that pulls in `name` at boot, or `None` if `name` is not started at boot.
-    fn pulls(&self, name: &str) -> Option<&str> {
-        self.reaches(name, &mut BTreeSet::new())
+    fn pulled_in_by(&self, name: &str) -> Option<&str> {
+        self.find_parent_toward_default_target(name, &mut BTreeSet::new())
     }
 
     /// Returns whether `unit` is started at boot. The unit itself need not be part of the graph.
-    pub(crate) fn starts(&self, unit: &Unit) -> bool {
+    pub(crate) fn starts_at_boot(&self, unit: &SystemdUnit) -> bool {
         let mut by = unit.wanted_by.iter().chain(&unit.triggered_by);
-        by.any(|by| *by == self.default || self.pulls(by).is_some())
+        by.any(|by| *by == self.default_target || self.pulled_in_by(by).is_some())
     }
 
-    fn reaches<'a>(&'a self, name: &str, seen: &mut BTreeSet<&'a str>) -> Option<&'a str> {
+    fn find_parent_toward_default_target<'a>(
+        &'a self,
+        name: &str,
+        visited: &mut BTreeSet<&'a str>,
+    ) -> Option<&'a str> {
         let unit = self.units.get(name)?;
-        unit.wanted_by
-            .iter()
-            .chain(&unit.triggered_by)
-            .map(String::as_str)
-            .find(|by| *by == self.default || (seen.insert(by) && self.reaches(by, seen).is_some()))
+        unit.wanted_by.iter().chain(&unit.triggered_by).map(String::as_str).find(|by| {
+            *by == self.default_target
+                || (visited.insert(by)
+                    && self.find_parent_toward_default_target(by, visited).is_some())
+        })
     }
 
     /// Returns whether starting the unit `name` also starts `dependency`, directly or indirectly.
-    pub(crate) fn needs(&self, what: &str, name: &str) -> bool {
-        let mut seen = BTreeSet::from([what]);
-        let mut due = vec![what];
-        while let Some(next) = due.pop() {
+    pub(crate) fn is_dependency_of(&self, dependency: &str, name: &str) -> bool {
+        let mut visited = BTreeSet::from([dependency]);
+        let mut pending = vec![dependency];
+        while let Some(next) = pending.pop() {
             let by = self.units.get(next).into_iter().flat_map(|unit| &unit.wanted_by);
-            due.extend(by.map(String::as_str).filter(|by| seen.insert(by)));
+            pending.extend(by.map(String::as_str).filter(|by| visited.insert(by)));
         }
-        seen.contains(name)
+        visited.contains(name)
     }
 
-    pub(crate) fn unit(&self, unit: &RecordedUnit) -> (Comes, String) {
-        if let Some(why) = &unit.left {
-            return (Comes::LeftDown, why.clone());
+    pub(crate) fn predict_unit(&self, unit: &RecordedUnit) -> (AfterReboot, String) {
+        if let Some(why) = &unit.skip_reason {
+            return (AfterReboot::LeftDown, why.clone());
         }
-        match self.pulls(&unit.name) {
-            _ if is_made_for_this_boot(unit) => {
-                (Comes::Lost, format!("its unit file {} does not survive a reboot", unit.file))
+        match self.pulled_in_by(&unit.name) {
+            _ if has_volatile_unit_file(unit) => (
+                AfterReboot::Lost,
+                format!("its unit file {} does not survive a reboot", unit.file),
+            ),
+            _ if unit.name == self.default_target => {
+                (AfterReboot::ByItself, "it is the default target".to_owned())
             }
-            _ if unit.name == self.default => (Comes::ByItself, "it is the default target".to_owned()),
-            Some(by) => (Comes::ByItself, by.to_owned()),
-            None if unit.restore == Restore::No => (Comes::LeftDown, "Restore=no".to_owned()),
-            None => (Comes::Started, "nothing pulls it in at boot".to_owned()),
+            Some(by) => (AfterReboot::ByItself, by.to_owned()),
+            None if unit.restore == RestoreMode::No => {
+                (AfterReboot::LeftDown, "Restore=no".to_owned())
+            }
+            None => (AfterReboot::StartedByLockkeeper, "nothing pulls it in at boot".to_owned()),
         }
     }
 
-    pub(crate) fn container(&self, record: &Record, own: &RecordedContainer) -> (Comes, String) {
-        if let Some(why) = &own.left {
-            return (Comes::LeftDown, why.clone());
+    pub(crate) fn predict_container(
+        &self,
+        record: &WorkloadRecord,
+        container: &RecordedContainer,
+    ) -> (AfterReboot, String) {
+        if let Some(why) = &container.skip_reason {
+            return (AfterReboot::LeftDown, why.clone());
         }
-        if let Some(unit) = &own.unit {
+        if let Some(unit) = &container.unit {
             let recorded = record.units.iter().find(|recorded| recorded.name == *unit);
-            return match recorded.map(|recorded| self.unit(recorded)) {
+            return match recorded.map(|recorded| self.predict_unit(recorded)) {
                 Some((comes, _)) => (comes, format!("{unit} runs it")),
-                None if self.pulls(unit).is_some() => (Comes::ByItself, format!("{unit} runs it")),
-                None => self.of_root(unit),
+                None if self.pulled_in_by(unit).is_some() => {
+                    (AfterReboot::ByItself, format!("{unit} runs it"))
+                }
+                None => self.predict_root_user_unit(unit),
             };
         }
-        if let Some(id) = &own.lacks {
+        if let Some(id) = &container.missing_namespace_owner {
             let id: String = id.chars().take(12).collect();
             let why =
                 format!("it shares the network of container {id}, which is gone: recreate it");
-            return (Comes::Lost, why);
+            return (AfterReboot::Lost, why);
         }
-        if own.removes_itself {
-            return (Comes::Lost, "its engine removes it when it stops (--rm)".to_owned());
+        if container.removes_itself {
+            return (AfterReboot::Lost, "its engine removes it when it stops (--rm)".to_owned());
         }
-        if by_policy(own.engine, own.policy) {
-            return (Comes::ByItself, format!("restart policy {}", own.policy));
+        if engine_starts_at_boot(container.engine, container.policy) {
+            return (AfterReboot::ByItself, format!("restart policy {}", container.policy));
         }
-        let always = own.engine == Engine::Podman && own.policy == Policy::Always;
-        if always && self.pulls(PODMAN_RESTART).is_some() {
-            return (Comes::ByItself, PODMAN_RESTART.to_owned());
+        let always =
+            container.engine == Engine::Podman && container.policy == RestartPolicy::Always;
+        if always && self.pulled_in_by(PODMAN_RESTART).is_some() {
+            return (AfterReboot::ByItself, PODMAN_RESTART.to_owned());
         }
-        if own.restore == Restore::No {
-            return (Comes::LeftDown, "lockkeeper.restore=no".to_owned());
+        if container.restore == RestoreMode::No {
+            return (AfterReboot::LeftDown, "lockkeeper.restore=no".to_owned());
         }
-        (Comes::Started, format!("restart policy {}", own.policy))
+        (AfterReboot::StartedByLockkeeper, format!("restart policy {}", container.policy))
     }
 
     /// Predicts the outcome for a container whose unit is not started by the system manager. The
     /// unit may belong to root's user manager instead.
-    fn of_root(&self, unit: &str) -> (Comes, String) {
-        let Some(own) = self.root.as_ref().filter(|own| own.units.contains_key(unit)) else {
-            return (Comes::Lost, format!("{unit} runs it, but nothing starts that unit"));
+    fn predict_root_user_unit(&self, unit: &str) -> (AfterReboot, String) {
+        let Some(manager) =
+            self.root_user_manager.as_ref().filter(|manager| manager.units.contains_key(unit))
+        else {
+            return (AfterReboot::Lost, format!("{unit} runs it, but nothing starts that unit"));
         };
         let runs = format!("{unit} in root's user manager runs it");
-        match own.pulls(unit) {
-            Some(_) if self.root_lingers => (Comes::ByItself, runs),
+        match manager.pulled_in_by(unit) {
+            Some(_) if self.root_lingers => (AfterReboot::ByItself, runs),
             Some(_) => (
-                Comes::Lost,
-                format!("{runs}, but that manager stops when root logs out: run `loginctl enable-linger`"),
+                AfterReboot::Lost,
+                format!(
+                    "{runs}, but that manager stops when root logs out: run `loginctl enable-linger`"
+                ),
             ),
-            None => (Comes::Lost, format!("{runs}, but nothing starts that unit at boot: add an [Install] section")),
+            None => (
+                AfterReboot::Lost,
+                format!("{runs}, but nothing starts that unit at boot: add an [Install] section"),
+            ),
         }
     }
 
     /// Returns the active transient units. They have no unit file, so nothing can start them after
     /// a reboot.
-    pub(super) fn transient(&self, record: &Record) -> impl Iterator<Item = &Unit> {
+    pub(super) fn transient_units(
+        &self,
+        record: &WorkloadRecord,
+    ) -> impl Iterator<Item = &SystemdUnit> {
         let ids: Vec<String> = record.containers.iter().map(|c| c.id.clone()).collect();
         // Podman creates transient units for health checks, named after the container's id.
-        let check =
+        let is_health_check =
             move |name: &str| ids.iter().any(|id| id.len() >= 12 && name.starts_with(id.as_str()));
         self.units.values().filter(move |unit| {
-            let waits = match unit.kind() {
+            let is_live = match unit.kind() {
                 "service" => unit.sub == "running",
                 "timer" => unit.sub == "waiting",
                 "path" | "socket" => true,
                 _ => false,
             };
             unit.transient
-                && waits
+                && is_live
                 && unit.active == "active"
                 && !unit.name.starts_with("lockkeeper")
-                && !check(&unit.name)
+                && !is_health_check(&unit.name)
         })
     }
 }

@@ -3,58 +3,60 @@
 
 /// The result of running one health check or probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct HealthCheckResult {
     /// The display name of the check, such as `check 10-disk.sh` or `probe shop`.
     pub name: String,
     /// Whether a failure of this check makes the node unhealthy. Failures of optional checks are
     /// only reported.
     pub required: bool,
-    pub answer: Answer,
+    pub outcome: HealthCheckOutcome,
 }
 
 /// The outcome of a health check. Each message is a sentence that names the check, without a final
 /// full stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    Good,
+pub enum HealthCheckOutcome {
+    Passed,
     /// The check reported a problem or timed out.
-    Bad(String),
+    Failed(String),
     /// The check was not allowed to run or could not be run, so it says nothing about the node's
     /// health.
-    Unable(String),
+    CannotRun(String),
 }
 
 /// Returns the messages of the required checks that make the node unhealthy. Checks in
 /// `failed_before` already failed before the update and are ignored, unless they cannot be run at
 /// all.
 #[must_use]
-pub fn failing(findings: &[Finding], known: &[String]) -> Vec<String> {
-    wrong(findings, known).map(|(_, text)| text.clone()).collect()
+pub fn failure_messages(results: &[HealthCheckResult], failed_before: &[String]) -> Vec<String> {
+    counted_failures(results, failed_before).map(|(_, text)| text.clone()).collect()
 }
 
 /// Returns the names of the checks that [`failure_messages`] reports.
 #[must_use]
-pub fn failing_names(findings: &[Finding], known: &[String]) -> Vec<String> {
-    wrong(findings, known).map(|(name, _)| name.clone()).collect()
+pub fn failed_check_names(results: &[HealthCheckResult], failed_before: &[String]) -> Vec<String> {
+    counted_failures(results, failed_before).map(|(name, _)| name.clone()).collect()
 }
 
-fn wrong<'a>(
-    findings: &'a [Finding],
-    known: &'a [String],
+fn counted_failures<'a>(
+    results: &'a [HealthCheckResult],
+    failed_before: &'a [String],
 ) -> impl Iterator<Item = (&'a String, &'a String)> {
-    findings.iter().filter(|finding| finding.required).filter_map(|finding| match &finding.answer {
-        Answer::Bad(text) if !known.contains(&finding.name) => Some((&finding.name, text)),
-        Answer::Unable(text) => Some((&finding.name, text)),
-        Answer::Good | Answer::Bad(_) => None,
+    results.iter().filter(|finding| finding.required).filter_map(|finding| match &finding.outcome {
+        HealthCheckOutcome::Failed(text) if !failed_before.contains(&finding.name) => {
+            Some((&finding.name, text))
+        }
+        HealthCheckOutcome::CannotRun(text) => Some((&finding.name, text)),
+        HealthCheckOutcome::Passed | HealthCheckOutcome::Failed(_) => None,
     })
 }
 
 /// Returns the failure messages of optional checks, which are reported but do not affect the node's
 /// health.
 #[must_use]
-pub fn remarks(findings: &[Finding]) -> Vec<&str> {
-    let reported = findings.iter().filter(|finding| !finding.required);
-    reported.filter_map(|finding| finding.answer.sentence()).collect()
+pub fn optional_failure_messages(results: &[HealthCheckResult]) -> Vec<&str> {
+    let reported = results.iter().filter(|finding| !finding.required);
+    reported.filter_map(|finding| finding.outcome.message()).collect()
 }
 
 /// Returns the name and message of each required check that already fails before the update.
@@ -62,23 +64,27 @@ pub fn remarks(findings: &[Finding]) -> Vec<&str> {
 /// # Errors
 /// Returns the messages of required checks that cannot be run. Such a check would keep the node
 /// unhealthy forever, and skipping it would update the node unchecked.
-pub fn beforehand(findings: &[Finding]) -> Result<Vec<(&str, &str)>, Vec<&str>> {
+pub fn failures_before_update(
+    results: &[HealthCheckResult],
+) -> Result<Vec<(&str, &str)>, Vec<&str>> {
     let (mut failing, mut unable) = (Vec::new(), Vec::new());
-    for finding in findings.iter().filter(|finding| finding.required) {
-        match &finding.answer {
-            Answer::Good => {}
-            Answer::Bad(text) => failing.push((finding.name.as_str(), text.as_str())),
-            Answer::Unable(text) => unable.push(text.as_str()),
+    for finding in results.iter().filter(|finding| finding.required) {
+        match &finding.outcome {
+            HealthCheckOutcome::Passed => {}
+            HealthCheckOutcome::Failed(text) => {
+                failing.push((finding.name.as_str(), text.as_str()))
+            }
+            HealthCheckOutcome::CannotRun(text) => unable.push(text.as_str()),
         }
     }
     if unable.is_empty() { Ok(failing) } else { Err(unable) }
 }
 
-impl Answer {
-    fn sentence(&self) -> Option<&str> {
+impl HealthCheckOutcome {
+    fn message(&self) -> Option<&str> {
         match self {
-            Self::Good => None,
-            Self::Bad(text) | Self::Unable(text) => Some(text),
+            Self::Passed => None,
+            Self::Failed(text) | Self::CannotRun(text) => Some(text),
         }
     }
 }
@@ -87,41 +93,41 @@ impl Answer {
 mod tests {
     use super::*;
 
-    fn found(name: &str, required: bool, answer: Answer) -> Finding {
-        Finding { name: name.to_owned(), required, answer }
+    fn result(name: &str, required: bool, outcome: HealthCheckOutcome) -> HealthCheckResult {
+        HealthCheckResult { name: name.to_owned(), required, outcome }
     }
 
-    fn bad(text: &str) -> Answer {
-        Answer::Bad(text.to_owned())
+    fn failed(text: &str) -> HealthCheckOutcome {
+        HealthCheckOutcome::Failed(text.to_owned())
     }
 
-    fn unable(text: &str) -> Answer {
-        Answer::Unable(text.to_owned())
+    fn cannot_run(text: &str) -> HealthCheckOutcome {
+        HealthCheckOutcome::CannotRun(text.to_owned())
     }
 
     #[test]
-    fn what_failed_before_is_excused_and_what_cannot_be_made_is_not() {
+    fn earlier_failure_is_ignored_unless_the_check_cannot_run() {
         let findings = [
-            found("a", true, Answer::Good),
-            found("b", true, bad("b fails")),
-            found("c", true, bad("c fails")),
-            found("d", true, unable("d cannot be made")),
-            found("e", false, bad("e fails")),
+            result("a", true, HealthCheckOutcome::Passed),
+            result("b", true, failed("b fails")),
+            result("c", true, failed("c fails")),
+            result("d", true, cannot_run("d cannot be made")),
+            result("e", false, failed("e fails")),
         ];
         let known = ["b".to_owned(), "d".to_owned()];
-        assert_eq!(failing(&findings, &known), ["c fails", "d cannot be made"]);
-        assert_eq!(remarks(&findings), ["e fails"]);
+        assert_eq!(failure_messages(&findings, &known), ["c fails", "d cannot be made"]);
+        assert_eq!(optional_failure_messages(&findings), ["e fails"]);
     }
 
     #[test]
-    fn nothing_is_begun_while_a_check_cannot_be_made() {
+    fn required_check_that_cannot_run_blocks_the_update() {
         let mut findings = vec![
-            found("a", true, bad("a fails")),
-            found("b", true, Answer::Good),
-            found("c", false, unable("c cannot be made")),
+            result("a", true, failed("a fails")),
+            result("b", true, HealthCheckOutcome::Passed),
+            result("c", false, cannot_run("c cannot be made")),
         ];
-        assert_eq!(beforehand(&findings), Ok(vec![("a", "a fails")]));
-        findings.push(found("d", true, unable("d cannot be made")));
-        assert_eq!(beforehand(&findings), Err(vec!["d cannot be made"]));
+        assert_eq!(failures_before_update(&findings), Ok(vec![("a", "a fails")]));
+        findings.push(result("d", true, cannot_run("d cannot be made")));
+        assert_eq!(failures_before_update(&findings), Err(vec!["d cannot be made"]));
     }
 }

@@ -5,16 +5,16 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    boot::{Boot, Comes},
-    owner::{Owner, Starter},
-    record::Record,
-    restore_policy::Restore,
-    unit::Unit,
+    boot::{AfterReboot, BootGraph},
+    owner::{WorkloadOwner, WorkloadStarter},
+    record::WorkloadRecord,
+    restore_policy::RestoreMode,
+    unit::SystemdUnit,
 };
 use crate::glob::any_matches;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum WorkloadKind {
     /// A systemd service, socket, timer, path or target.
     Unit,
     /// A systemd mount unit.
@@ -22,30 +22,32 @@ pub enum Kind {
     Container,
 }
 
-impl Kind {
+impl WorkloadKind {
     /// Classifies a systemd unit by the suffix of its name.
     #[must_use]
-    pub fn of_unit(name: &str) -> Self {
+    pub fn from_unit_name(name: &str) -> Self {
         if name.rsplit('.').next() == Some("mount") { Self::Mount } else { Self::Unit }
     }
 }
 
 /// The cluster managers that were detected on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Managers {
+pub struct ClusterManagers {
     /// Cluster managers that can move any workload, including containers, to another machine.
-    #[serde(rename = "of_all")] pub of_all: Vec<String>,
+    #[serde(rename = "of_all")]
+    pub managing_all: Vec<String>,
     /// Cluster managers that can move systemd units, but not containers, to another machine.
-    #[serde(rename = "of_units")] pub of_units: Vec<String>,
+    #[serde(rename = "of_units")]
+    pub managing_units: Vec<String>,
     /// The error message if detecting cluster managers failed.
     pub unknown: Option<String>,
 }
 
 /// Services of cluster managers that can move any workload to another machine.
-const OF_ALL: [&str; 2] = ["pacemaker.service", "corosync.service"];
+const GENERAL_MANAGER_SERVICES: [&str; 2] = ["pacemaker.service", "corosync.service"];
 /// Services of cluster managers that can move only systemd units to another machine. `*` is a
 /// wildcard.
-const OF_UNITS: [&str; 8] = [
+const UNIT_MANAGER_SERVICES: [&str; 8] = [
     "keepalived.service",
     "patroni.service",
     "patroni@*.service",
@@ -56,13 +58,13 @@ const OF_UNITS: [&str; 8] = [
     "drbd-reactor.service",
 ];
 /// The name reported for DRBD if its kernel module is loaded but no DRBD service is in use.
-const DRBD: &str = "DRBD";
+const DRBD_MODULE_NAME: &str = "DRBD";
 /// Pacemaker adds a drop-in with this file name to each unit that it starts.
-const PACEMAKERS: &str = "/50-pacemaker.conf";
+const PACEMAKER_DROP_IN: &str = "/50-pacemaker.conf";
 
 /// The state of a cluster manager's service, in systemd's own terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct ClusterManagerUnit {
     /// The unit name, such as `pacemaker.service`.
     pub name: String,
     /// systemd's `LoadState`, such as `loaded` or `not-found`.
@@ -70,29 +72,30 @@ pub struct Found {
     /// systemd's `ActiveState`, such as `active` or `inactive`.
     pub active: String,
     /// systemd's `UnitFileState`, such as `enabled` or `disabled`.
-    pub file: String,
+    pub file_state: String,
 }
 
-impl Managers {
+impl ClusterManagers {
     /// Returns the names and glob patterns of the services that indicate a cluster manager.
-    pub fn names() -> impl Iterator<Item = &'static str> {
-        OF_ALL.into_iter().chain(OF_UNITS)
+    pub fn service_patterns() -> impl Iterator<Item = &'static str> {
+        GENERAL_MANAGER_SERVICES.into_iter().chain(UNIT_MANAGER_SERVICES)
     }
 
     /// Detects cluster managers among `units`. A service counts if it is enabled, or in any state
     /// other than inactive. `drbd_loaded` tells whether the DRBD kernel module is loaded.
     #[must_use]
-    pub fn of(found: &[Found], drbd: bool) -> Self {
-        let at_work = found.iter().filter(|unit| {
-            unit.load == "loaded" && (unit.active != "inactive" || unit.file.starts_with("enabled"))
+    pub fn detect(units: &[ClusterManagerUnit], drbd_loaded: bool) -> Self {
+        let in_use = units.iter().filter(|unit| {
+            unit.load == "loaded"
+                && (unit.active != "inactive" || unit.file_state.starts_with("enabled"))
         });
-        let names = at_work.map(|unit| unit.name.clone());
-        let (of_all, mut of_units): (Vec<_>, Vec<_>) =
-            names.partition(|name| OF_ALL.contains(&name.as_str()));
-        if drbd && !of_units.iter().any(|name| name.starts_with("drbd")) {
-            of_units.push(DRBD.to_owned());
+        let names = in_use.map(|unit| unit.name.clone());
+        let (managing_all, mut managing_units): (Vec<_>, Vec<_>) =
+            names.partition(|name| GENERAL_MANAGER_SERVICES.contains(&name.as_str()));
+        if drbd_loaded && !managing_units.iter().any(|name| name.starts_with("drbd")) {
+            managing_units.push(DRBD_MODULE_NAME.to_owned());
         }
-        Self { of_all, of_units, unknown: None }
+        Self { managing_all, managing_units, unknown: None }
     }
 
     /// Represents a failed detection, which is treated as if a cluster manager were present.
@@ -105,93 +108,122 @@ impl Managers {
     /// records written by older versions. `start_anyway` is true if the workload is listed in
     /// `workloads.start_anyway`.
     #[must_use]
-    pub fn whose(&self, kind: Kind, starter: Option<Starter>, named: bool) -> Whose {
-        let starter = starter.unwrap_or(Starter::Nobody);
-        let left = |owner, why: &str| Whose { owner, left: Some(why.to_owned()) };
+    pub fn ownership(
+        &self,
+        kind: WorkloadKind,
+        starter: Option<WorkloadStarter>,
+        start_anyway: bool,
+    ) -> Ownership {
+        let starter = starter.unwrap_or(WorkloadStarter::Nobody);
+        let skipped = |owner, why: &str| Ownership { owner, skip_reason: Some(why.to_owned()) };
         let owner = starter.owner();
         match (kind, starter) {
-            (_, Starter::Boot | Starter::Maker) => return Whose { owner, left: None },
-            (Kind::Mount, _) => {
-                return left(owner, "it is not mounted at boot, and lockkeeper does not mount file systems");
+            (_, WorkloadStarter::Boot | WorkloadStarter::CreatingUnit) => {
+                return Ownership { owner, skip_reason: None };
             }
-            _ if named => return Whose { owner: Owner::Person, left: None },
+            (WorkloadKind::Mount, _) => {
+                return skipped(
+                    owner,
+                    "it is not mounted at boot, and lockkeeper does not mount file systems",
+                );
+            }
+            _ if start_anyway => {
+                return Ownership { owner: WorkloadOwner::Person, skip_reason: None };
+            }
             _ => {}
         }
-        if let Some(why) = starter.forbids() {
-            return left(owner, why);
+        if let Some(why) = starter.skip_reason() {
+            return skipped(owner, why);
         }
         if let Some(why) = &self.unknown {
             let why = format!(
                 "nothing pulls it in at boot, and lockkeeper cannot tell whether a cluster manager runs here: {why}"
             );
-            return left(Owner::Orchestrator, &why);
+            return skipped(WorkloadOwner::Orchestrator, &why);
         }
-        let of_units = self.of_units.iter().filter(|_| kind == Kind::Unit);
-        match self.of_all.iter().chain(of_units).next() {
+        let managing_units = self.managing_units.iter().filter(|_| kind == WorkloadKind::Unit);
+        match self.managing_all.iter().chain(managing_units).next() {
             Some(manager) => {
-                let why =
-                    format!("nothing pulls it in at boot, and {manager} may move it to another machine");
-                left(Owner::Orchestrator, &why)
+                let why = format!(
+                    "nothing pulls it in at boot, and {manager} may move it to another machine"
+                );
+                skipped(WorkloadOwner::Orchestrator, &why)
             }
-            None => Whose { owner, left: None },
+            None => Ownership { owner, skip_reason: None },
         }
     }
 }
 
 /// A workload's owner, and whether lockkeeper is responsible for restoring the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Whose {
-    pub owner: Owner,
+pub struct Ownership {
+    pub owner: WorkloadOwner,
     /// Why lockkeeper neither starts the workload nor requires it to run. `None` if lockkeeper
     /// restores it.
-    pub left: Option<String>,
+    pub skip_reason: Option<String>,
 }
 
-impl Whose {
+impl Ownership {
     /// Stores the ownership decision in the fields of a recorded unit or container.
-    fn note(self, starter: &mut Option<Starter>, left: &mut Option<String>) {
-        if self.owner == Owner::Orchestrator && starter.is_none_or(|is| is == Starter::Nobody) {
-            *starter = Some(Starter::Cluster);
+    fn apply_to(self, starter: &mut Option<WorkloadStarter>, skip_reason: &mut Option<String>) {
+        if self.owner == WorkloadOwner::Orchestrator
+            && starter.is_none_or(|current| current == WorkloadStarter::Nobody)
+        {
+            *starter = Some(WorkloadStarter::Cluster);
         }
-        *left = self.left;
+        *skip_reason = self.skip_reason;
     }
 }
 
-impl Record {
+impl WorkloadRecord {
     /// Fills in who starts each recorded workload after a reboot, based on systemd's dependency
     /// graph.
     #[must_use]
-    pub fn with_starters(mut self, boot: &Boot) -> Self {
-        let by = |comes| if comes == Comes::ByItself { Starter::Boot } else { Starter::Nobody };
-        let containers: Vec<Starter> =
-            self.containers.iter().map(|own| by(boot.container(&self, own).0)).collect();
-        for (container, by_others) in self.containers.iter_mut().zip(containers) {
-            let starter = if container.anew { Starter::Maker } else { by_others };
+    pub fn with_starters(mut self, boot: &BootGraph) -> Self {
+        let starter_for = |comes| {
+            if comes == AfterReboot::ByItself {
+                WorkloadStarter::Boot
+            } else {
+                WorkloadStarter::Nobody
+            }
+        };
+        let containers: Vec<WorkloadStarter> = self
+            .containers
+            .iter()
+            .map(|container| starter_for(boot.predict_container(&self, container).0))
+            .collect();
+        for (container, predicted) in self.containers.iter_mut().zip(containers) {
+            let starter =
+                if container.unit_creates_new { WorkloadStarter::CreatingUnit } else { predicted };
             // A starter derived from the container's labels takes precedence, even if the engine
             // would also start the container.
             container.starter.get_or_insert(starter);
         }
         for recorded in &mut self.units {
             let unit = boot.units.get(&recorded.name);
-            let is = |test: fn(&Unit) -> bool| unit.is_some_and(test);
-            recorded.starter = Some(if is(is_pacemakers) {
-                Starter::Pacemaker
-            } else if is(|unit| unit.is_done() && unit.restore_policy.restore.is_none()) {
-                Starter::Done
-            } else if Kind::of_unit(&recorded.name) == Kind::Mount && !is(is_mounted_at_boot) {
-                Starter::Nobody
+            let is = |test: fn(&SystemdUnit) -> bool| unit.is_some_and(test);
+            recorded.starter = Some(if is(is_started_by_pacemaker) {
+                WorkloadStarter::Pacemaker
+            } else if is(|unit| unit.is_finished_one_off() && unit.restore_policy.restore.is_none())
+            {
+                WorkloadStarter::FinishedJob
+            } else if WorkloadKind::from_unit_name(&recorded.name) == WorkloadKind::Mount
+                && !is(is_mounted_at_boot)
+            {
+                WorkloadStarter::Nobody
             } else {
-                by(boot.unit(recorded).0)
+                starter_for(boot.predict_unit(recorded).0)
             });
         }
         let by_hand = self.units.iter().filter(|unit| {
-            Kind::of_unit(&unit.name) == Kind::Mount && unit.starter != Some(Starter::Boot)
+            WorkloadKind::from_unit_name(&unit.name) == WorkloadKind::Mount
+                && unit.starter != Some(WorkloadStarter::Boot)
         });
         let mounts: Vec<String> = by_hand.map(|unit| unit.name.clone()).collect();
         for recorded in &mut self.units {
-            let needed = mounts
-                .iter()
-                .find(|mount| **mount != recorded.name && boot.needs(mount, &recorded.name));
+            let needed = mounts.iter().find(|mount| {
+                **mount != recorded.name && boot.is_dependency_of(mount, &recorded.name)
+            });
             recorded.mounts = needed.cloned();
         }
         self
@@ -200,40 +232,55 @@ impl Record {
     /// Sets `RestoreMode::No` on every workload that lockkeeper must not start. `start_anyway`
     /// holds the glob patterns of workloads that the administrator exempts from this rule.
     #[must_use]
-    pub fn spared(mut self, managers: &Managers, named: &[String]) -> Self {
+    pub fn with_foreign_workloads_skipped(
+        mut self,
+        managers: &ClusterManagers,
+        start_anyway_globs: &[String],
+    ) -> Self {
         for unit in &mut self.units {
-            let named = any_matches(named, &unit.name);
-            let whose = managers.whose(Kind::of_unit(&unit.name), unit.starter, named);
-            let needs = unit.mounts.as_ref().filter(|_| unit.starter != Some(Starter::Boot));
-            let unmounted =
-                needs.map(|mount| format!("it needs {mount}, and lockkeeper does not mount file systems"));
-            whose.note(&mut unit.starter, &mut unit.left);
-            unit.left = unit.left.take().or(unmounted);
-            if unit.left.is_some() {
-                unit.restore = Restore::No;
+            let start_anyway = any_matches(start_anyway_globs, &unit.name);
+            let ownership = managers.ownership(
+                WorkloadKind::from_unit_name(&unit.name),
+                unit.starter,
+                start_anyway,
+            );
+            let needs =
+                unit.mounts.as_ref().filter(|_| unit.starter != Some(WorkloadStarter::Boot));
+            let unmounted = needs.map(|mount| {
+                format!("it needs {mount}, and lockkeeper does not mount file systems")
+            });
+            ownership.apply_to(&mut unit.starter, &mut unit.skip_reason);
+            unit.skip_reason = unit.skip_reason.take().or(unmounted);
+            if unit.skip_reason.is_some() {
+                unit.restore = RestoreMode::No;
             }
         }
         for container in &mut self.containers {
-            let named = any_matches(named, &container.name);
-            let whose = managers.whose(Kind::Container, container.starter, named);
-            whose.note(&mut container.starter, &mut container.left);
-            if container.left.is_some() {
-                container.restore = Restore::No;
+            let start_anyway = any_matches(start_anyway_globs, &container.name);
+            let ownership =
+                managers.ownership(WorkloadKind::Container, container.starter, start_anyway);
+            ownership.apply_to(&mut container.starter, &mut container.skip_reason);
+            if container.skip_reason.is_some() {
+                container.restore = RestoreMode::No;
             }
         }
         let users = self.users.into_iter();
-        self.users = users.map(|(name, own)| (name, own.spared(managers, named))).collect();
+        self.users = users
+            .map(|(name, record)| {
+                (name, record.with_foreign_workloads_skipped(managers, start_anyway_globs))
+            })
+            .collect();
         self
     }
 }
 
-fn is_pacemakers(unit: &Unit) -> bool {
-    unit.settings.iter().any(|file| file.ends_with(PACEMAKERS))
+fn is_started_by_pacemaker(unit: &SystemdUnit) -> bool {
+    unit.config_files.iter().any(|file| file.ends_with(PACEMAKER_DROP_IN))
 }
 
 /// Returns whether a target pulls in the mount. A `noauto` mount is pulled in only by services that
 /// need it, if at all.
-fn is_mounted_at_boot(unit: &Unit) -> bool {
+fn is_mounted_at_boot(unit: &SystemdUnit) -> bool {
     unit.wanted_by.iter().any(|by| by.ends_with(".target"))
 }
 
@@ -243,135 +290,221 @@ mod tests {
 
     use super::*;
     use crate::workloads::{
-        container::{Container, Policy, testing::running},
-        unit::testing::{service, words},
+        container::{Container, RestartPolicy, testing::running_container},
+        unit::testing::{running_service, to_strings},
     };
 
-    fn found(name: &str, active: &str, file: &str) -> Found {
+    fn manager_unit(name: &str, active: &str, file: &str) -> ClusterManagerUnit {
         let [name, active, file] = [name, active, file].map(str::to_owned);
-        Found { name, load: "loaded".to_owned(), active, file }
+        ClusterManagerUnit { name, load: "loaded".to_owned(), active, file_state: file }
     }
 
-    fn managers(name: &str) -> Managers {
-        Managers::of(&[found(name, "active", "enabled")], false)
+    fn managers(name: &str) -> ClusterManagers {
+        ClusterManagers::detect(&[manager_unit(name, "active", "enabled")], false)
     }
 
     #[test]
-    fn a_cluster_manager_is_there_when_it_runs_or_the_boot_starts_it() {
-        let gone = Found { load: "not-found".to_owned(), ..found("x", "inactive", "") };
+    fn cluster_manager_is_detected_when_running_or_enabled() {
+        let gone = ClusterManagerUnit {
+            load: "not-found".to_owned(),
+            ..manager_unit("x", "inactive", "")
+        };
         for (unit, drbd, of_all, of_units) in [
-            (found("pacemaker.service", "active", "disabled"), false, 1, 0),
-            (found("corosync.service", "inactive", "enabled"), false, 1, 0),
-            (found("pacemaker.service", "failed", "disabled"), false, 1, 0),
-            (found("pacemaker.service", "inactive", "disabled"), false, 0, 0),
-            (found("patroni@main.service", "active", "enabled"), false, 0, 1),
-            (Found { name: "pacemaker.service".to_owned(), ..gone.clone() }, false, 0, 0),
+            (manager_unit("pacemaker.service", "active", "disabled"), false, 1, 0),
+            (manager_unit("corosync.service", "inactive", "enabled"), false, 1, 0),
+            (manager_unit("pacemaker.service", "failed", "disabled"), false, 1, 0),
+            (manager_unit("pacemaker.service", "inactive", "disabled"), false, 0, 0),
+            (manager_unit("patroni@main.service", "active", "enabled"), false, 0, 1),
+            (
+                ClusterManagerUnit { name: "pacemaker.service".to_owned(), ..gone.clone() },
+                false,
+                0,
+                0,
+            ),
             (gone, true, 0, 1),
-            (found("drbd.service", "active", "enabled"), true, 0, 1),
+            (manager_unit("drbd.service", "active", "enabled"), true, 0, 1),
         ] {
-            let is = Managers::of(std::slice::from_ref(&unit), drbd);
-            assert_eq!((is.of_all.len(), is.of_units.len()), (of_all, of_units), "{unit:?}");
+            let detected = ClusterManagers::detect(std::slice::from_ref(&unit), drbd);
+            assert_eq!(
+                (detected.managing_all.len(), detected.managing_units.len()),
+                (of_all, of_units),
+                "{unit:?}"
+            );
         }
     }
 
     /// These cases mirror the ownership tables in the manual.
     #[test]
-    fn whose_a_workload_is_decides_whether_it_is_started_and_missed() {
-        let none = Managers::default;
-        let unknown = || Managers::unknown("no answer".to_owned());
+    fn ownership_decides_whether_a_workload_is_restored() {
+        let none = ClusterManagers::default;
+        let unknown = || ClusterManagers::unknown("no answer".to_owned());
         let all = || managers("pacemaker.service");
         let roles = || managers("keepalived.service");
-        let (boot, nobody) = (Some(Starter::Boot), Some(Starter::Nobody));
+        let (boot, nobody) = (Some(WorkloadStarter::Boot), Some(WorkloadStarter::Nobody));
         // (kind, starter, cluster managers, listed in `start_anyway`, expected owner, lockkeeper
         // restores it)
-        for (kind, starter, managers, named, owner, ours) in [
-            (Kind::Unit, boot, all(), false, Owner::Boot, true),
-            (Kind::Unit, boot, unknown(), false, Owner::Boot, true),
-            (Kind::Unit, nobody, none(), false, Owner::Person, true),
-            (Kind::Unit, nobody, all(), false, Owner::Orchestrator, false),
-            (Kind::Unit, nobody, all(), true, Owner::Person, true),
-            (Kind::Unit, nobody, roles(), false, Owner::Orchestrator, false),
-            (Kind::Unit, nobody, roles(), true, Owner::Person, true),
-            (Kind::Unit, nobody, unknown(), false, Owner::Orchestrator, false),
-            (Kind::Unit, None, none(), false, Owner::Person, true),
-            (Kind::Unit, None, all(), false, Owner::Orchestrator, false),
-            (Kind::Unit, Some(Starter::Pacemaker), none(), false, Owner::Orchestrator, false),
-            (Kind::Unit, Some(Starter::Done), none(), false, Owner::Job, false),
-            (Kind::Unit, Some(Starter::Done), none(), true, Owner::Person, true),
-            (Kind::Container, boot, all(), false, Owner::Boot, true),
-            (Kind::Container, nobody, none(), false, Owner::Person, true),
-            (Kind::Container, nobody, all(), false, Owner::Orchestrator, false),
-            (Kind::Container, nobody, roles(), false, Owner::Person, true),
-            (Kind::Container, nobody, unknown(), false, Owner::Orchestrator, false),
-            (Kind::Container, Some(Starter::Swarm), none(), false, Owner::Orchestrator, false),
-            (Kind::Container, Some(Starter::Kubernetes), none(), false, Owner::Orchestrator, false),
-            (Kind::Container, Some(Starter::Ecs), none(), false, Owner::Orchestrator, false),
-            (Kind::Container, Some(Starter::Nomad), none(), false, Owner::Orchestrator, false),
-            (Kind::Container, Some(Starter::ComposeRun), none(), false, Owner::Job, false),
-            (Kind::Container, Some(Starter::Runner), none(), false, Owner::Job, false),
+        for (kind, starter, managers, start_anyway, owner, restored) in [
+            (WorkloadKind::Unit, boot, all(), false, WorkloadOwner::Boot, true),
+            (WorkloadKind::Unit, boot, unknown(), false, WorkloadOwner::Boot, true),
+            (WorkloadKind::Unit, nobody, none(), false, WorkloadOwner::Person, true),
+            (WorkloadKind::Unit, nobody, all(), false, WorkloadOwner::Orchestrator, false),
+            (WorkloadKind::Unit, nobody, all(), true, WorkloadOwner::Person, true),
+            (WorkloadKind::Unit, nobody, roles(), false, WorkloadOwner::Orchestrator, false),
+            (WorkloadKind::Unit, nobody, roles(), true, WorkloadOwner::Person, true),
+            (WorkloadKind::Unit, nobody, unknown(), false, WorkloadOwner::Orchestrator, false),
+            (WorkloadKind::Unit, None, none(), false, WorkloadOwner::Person, true),
+            (WorkloadKind::Unit, None, all(), false, WorkloadOwner::Orchestrator, false),
+            (
+                WorkloadKind::Unit,
+                Some(WorkloadStarter::Pacemaker),
+                none(),
+                false,
+                WorkloadOwner::Orchestrator,
+                false,
+            ),
+            (
+                WorkloadKind::Unit,
+                Some(WorkloadStarter::FinishedJob),
+                none(),
+                false,
+                WorkloadOwner::Job,
+                false,
+            ),
+            (
+                WorkloadKind::Unit,
+                Some(WorkloadStarter::FinishedJob),
+                none(),
+                true,
+                WorkloadOwner::Person,
+                true,
+            ),
+            (WorkloadKind::Container, boot, all(), false, WorkloadOwner::Boot, true),
+            (WorkloadKind::Container, nobody, none(), false, WorkloadOwner::Person, true),
+            (WorkloadKind::Container, nobody, all(), false, WorkloadOwner::Orchestrator, false),
+            (WorkloadKind::Container, nobody, roles(), false, WorkloadOwner::Person, true),
+            (WorkloadKind::Container, nobody, unknown(), false, WorkloadOwner::Orchestrator, false),
+            (
+                WorkloadKind::Container,
+                Some(WorkloadStarter::Swarm),
+                none(),
+                false,
+                WorkloadOwner::Orchestrator,
+                false,
+            ),
+            (
+                WorkloadKind::Container,
+                Some(WorkloadStarter::Kubernetes),
+                none(),
+                false,
+                WorkloadOwner::Orchestrator,
+                false,
+            ),
+            (
+                WorkloadKind::Container,
+                Some(WorkloadStarter::Ecs),
+                none(),
+                false,
+                WorkloadOwner::Orchestrator,
+                false,
+            ),
+            (
+                WorkloadKind::Container,
+                Some(WorkloadStarter::Nomad),
+                none(),
+                false,
+                WorkloadOwner::Orchestrator,
+                false,
+            ),
+            (
+                WorkloadKind::Container,
+                Some(WorkloadStarter::ComposeRun),
+                none(),
+                false,
+                WorkloadOwner::Job,
+                false,
+            ),
+            (
+                WorkloadKind::Container,
+                Some(WorkloadStarter::Runner),
+                none(),
+                false,
+                WorkloadOwner::Job,
+                false,
+            ),
             // The container's unit creates a new container, and that unit is in the record too.
-            (Kind::Container, Some(Starter::Maker), all(), false, Owner::Job, true),
-            (Kind::Mount, boot, all(), false, Owner::Boot, true),
-            (Kind::Mount, nobody, none(), false, Owner::Person, false),
-            (Kind::Mount, nobody, none(), true, Owner::Person, false),
-            (Kind::Mount, None, none(), false, Owner::Person, false),
+            (
+                WorkloadKind::Container,
+                Some(WorkloadStarter::CreatingUnit),
+                all(),
+                false,
+                WorkloadOwner::Job,
+                true,
+            ),
+            (WorkloadKind::Mount, boot, all(), false, WorkloadOwner::Boot, true),
+            (WorkloadKind::Mount, nobody, none(), false, WorkloadOwner::Person, false),
+            (WorkloadKind::Mount, nobody, none(), true, WorkloadOwner::Person, false),
+            (WorkloadKind::Mount, None, none(), false, WorkloadOwner::Person, false),
         ] {
-            let whose = managers.whose(kind, starter, named);
-            let found = (whose.owner, whose.left.is_none());
+            let ownership = managers.ownership(kind, starter, start_anyway);
+            let found = (ownership.owner, ownership.skip_reason.is_none());
             assert_eq!(
                 found,
-                (owner, ours),
-                "{kind:?} {starter:?} {managers:?} {named}: {whose:?}"
+                (owner, restored),
+                "{kind:?} {starter:?} {managers:?} {start_anyway}: {ownership:?}"
             );
         }
     }
 
     #[test]
-    fn who_starts_a_workload_is_told_when_it_is_recorded() {
-        let by_hand = |name: &str| Unit { wanted_by: vec![], ..service(name) };
-        let mount = |name: &str, by: &[&str]| Unit {
+    fn starters_are_determined_when_the_record_is_taken() {
+        let by_hand = |name: &str| SystemdUnit { wanted_by: vec![], ..running_service(name) };
+        let mount = |name: &str, by: &[&str]| SystemdUnit {
             sub: "mounted".to_owned(),
-            wanted_by: words(by),
-            ..service(name)
+            wanted_by: to_strings(by),
+            ..running_service(name)
         };
-        let target = |name: &str, by: &str| Unit { wanted_by: words(&[by]), ..service(name) };
+        let target = |name: &str, by: &str| SystemdUnit {
+            wanted_by: to_strings(&[by]),
+            ..running_service(name)
+        };
         let file = "/run/systemd/system/shop-db.service.d/50-pacemaker.conf";
         let units = [
-            service("web.service"),
+            running_service("web.service"),
             by_hand("report.service"),
-            Unit { settings: words(&[file]), ..service("shop-db.service") },
+            SystemdUnit { config_files: to_strings(&[file]), ..running_service("shop-db.service") },
             mount("srv.mount", &["local-fs.target"]),
             mount("srv-shared.mount", &["vault.service", "web.service"]),
             by_hand("vault.service"),
             target("multi-user.target", "graphical.target"),
             target("local-fs.target", "multi-user.target"),
         ];
-        let boot = Boot {
+        let boot = BootGraph {
             units: units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect(),
-            default: "graphical.target".to_owned(),
-            ..Boot::default()
+            default_target: "graphical.target".to_owned(),
+            ..BootGraph::default()
         };
-        let always = Container { policy: Policy::Always, ..running("always") };
-        let record = Record::of(
+        let always = Container { policy: RestartPolicy::Always, ..running_container("always") };
+        let record = WorkloadRecord::new(
             String::new(),
             Timestamp::UNIX_EPOCH,
             &boot.units,
-            &[always, running("by-hand")],
+            &[always, running_container("by-hand")],
         );
         let record = record.with_starters(&boot);
-        let left = |managers: &Managers, named: &[&str]| -> Vec<String> {
-            let record = record.clone().spared(managers, &words(named));
-            let units = record.units.iter().filter(|u| u.restore == Restore::No);
-            let containers = record.containers.iter().filter(|c| c.restore == Restore::No);
+        let skipped = |managers: &ClusterManagers, named: &[&str]| -> Vec<String> {
+            let record =
+                record.clone().with_foreign_workloads_skipped(managers, &to_strings(named));
+            let units = record.units.iter().filter(|u| u.restore == RestoreMode::No);
+            let containers = record.containers.iter().filter(|c| c.restore == RestoreMode::No);
             units.map(|u| u.name.clone()).chain(containers.map(|c| c.name.clone())).collect()
         };
         let always = ["shop-db.service", "srv-shared.mount", "vault.service"];
-        assert_eq!(left(&Managers::default(), &[]), always);
+        assert_eq!(skipped(&ClusterManagers::default(), &[]), always);
         assert_eq!(
-            left(&managers("pacemaker.service"), &[]),
+            skipped(&managers("pacemaker.service"), &[]),
             ["report.service", "shop-db.service", "srv-shared.mount", "vault.service", "by-hand"]
         );
-        assert_eq!(left(&managers("pacemaker.service"), &["report*", "by-hand"]), always);
+        assert_eq!(skipped(&managers("pacemaker.service"), &["report*", "by-hand"]), always);
         let web = record.units.iter().find(|unit| unit.name == "web.service");
         assert_eq!(web.and_then(|web| web.mounts.as_deref()), Some("srv-shared.mount"));
     }

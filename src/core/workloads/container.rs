@@ -6,7 +6,7 @@ use std::{fmt, time::Duration};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{owner::Starter, restore_policy::RestorePolicy, unit::FRESH};
+use super::{owner::WorkloadStarter, restore_policy::RestorePolicy, unit::RESTART_LOOP_WINDOW};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -18,7 +18,7 @@ pub enum Engine {
 /// A container's restart policy (`--restart`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Policy {
+pub enum RestartPolicy {
     /// The engine never restarts the container.
     No,
     /// The engine restarts the container if it exits with a non-zero status.
@@ -36,7 +36,7 @@ pub struct Container {
     pub id: String,
     /// The image reference that the container was created with.
     pub image: String,
-    pub policy: Policy,
+    pub policy: RestartPolicy,
     /// The systemd unit that runs the container, if any.
     pub unit: Option<String>,
     /// Whether the engine removes the container when it stops (`--rm`).
@@ -47,13 +47,13 @@ pub struct Container {
     pub running: bool,
     /// Whether the container has exited and the engine is about to restart it.
     pub restarting: bool,
-    pub health: Health,
+    pub health: ContainerHealth,
     /// How long after the container's start failed health checks are ignored
     /// (`--health-start-period`).
     pub start_period: Duration,
     /// The longest time after the container's start that the engine may need to determine its
     /// health.
-    pub starting_for: Duration,
+    pub max_starting_time: Duration,
     /// The exit status of the container's last run.
     pub exit_code: i64,
     /// The engine's error message if the container could not be started, otherwise empty.
@@ -69,16 +69,16 @@ pub struct Container {
     pub finished: Option<Timestamp>,
     /// The orchestrator or job runner that manages the container, if its labels or network name
     /// reveal one.
-    pub starter: Option<Starter>,
+    pub starter: Option<WorkloadStarter>,
     /// The restore settings from the container's `lockkeeper.*` labels.
     pub restore_policy: RestorePolicy,
     /// The Compose project and service that the container belongs to.
-    pub compose: Option<Compose>,
+    pub compose: Option<ComposeLabels>,
     /// Names or ids of the containers whose namespaces or volumes this container uses.
-    pub joins: Vec<String>,
+    pub shares_with: Vec<String>,
     /// The id of a removed container whose namespace this container shares. If set, this container
     /// cannot be started again.
-    pub lacks: Option<String>,
+    pub missing_namespace_owner: Option<String>,
     /// The host ports that the container publishes, or `any` if it uses the host network.
     pub ports: Vec<String>,
 }
@@ -88,20 +88,20 @@ impl Container {
     /// `uptime`. A container that was restarted automatically only recently does not count, because
     /// it may be in a restart loop.
     #[must_use]
-    pub fn still_starting(&self, up: Duration) -> bool {
-        let again = self.restarts > 0 && up < FRESH.unsigned_abs();
+    pub fn is_still_starting(&self, uptime: Duration) -> bool {
+        let recently_restarted = self.restarts > 0 && uptime < RESTART_LOOP_WINDOW.unsigned_abs();
         let waits = match self.health {
-            Health::Starting => up < self.starting_for,
-            Health::Unhealthy => up < self.start_period,
-            Health::Healthy | Health::Unchecked => false,
+            ContainerHealth::Starting => uptime < self.max_starting_time,
+            ContainerHealth::Unhealthy => uptime < self.start_period,
+            ContainerHealth::Healthy | ContainerHealth::Unchecked => false,
         };
-        self.running && waits && !again
+        self.running && waits && !recently_restarted
     }
 }
 
 /// The status of a container's health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
+pub enum ContainerHealth {
     /// The container has no health check.
     Unchecked,
     /// The health check has not produced a result yet.
@@ -119,7 +119,7 @@ impl fmt::Display for Engine {
     }
 }
 
-impl fmt::Display for Policy {
+impl fmt::Display for RestartPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::No => "no",
@@ -133,10 +133,10 @@ impl fmt::Display for Policy {
 /// Returns whether `engine` starts a container with this restart policy at boot. This includes
 /// `on-failure`, because a shutdown kills most programs with a signal, which counts as a failure.
 #[must_use]
-pub(crate) fn by_policy(engine: Engine, policy: Policy) -> bool {
+pub(crate) fn engine_starts_at_boot(engine: Engine, policy: RestartPolicy) -> bool {
     let starts = match policy {
-        Policy::No => false,
-        Policy::OnFailure | Policy::UnlessStopped | Policy::Always => true,
+        RestartPolicy::No => false,
+        RestartPolicy::OnFailure | RestartPolicy::UnlessStopped | RestartPolicy::Always => true,
     };
     // Podman has no daemon, so only `podman-restart.service` can start its containers at boot.
     engine == Engine::Docker && starts
@@ -145,23 +145,23 @@ pub(crate) fn by_policy(engine: Engine, policy: Policy) -> bool {
 /// Container fixtures for tests.
 #[cfg(test)]
 pub(crate) mod testing {
-    use super::{Container, Duration, Engine, Health, Policy, RestorePolicy};
+    use super::{Container, ContainerHealth, Duration, Engine, RestartPolicy, RestorePolicy};
 
     /// Returns a running Docker container with default settings.
-    pub fn running(name: &str) -> Container {
+    pub fn running_container(name: &str) -> Container {
         Container {
             engine: Engine::Docker,
             name: name.to_owned(),
             image: "busybox".to_owned(),
-            policy: Policy::No,
+            policy: RestartPolicy::No,
             unit: None,
             removes_itself: false,
             status: "running".to_owned(),
             running: true,
             restarting: false,
-            health: Health::Unchecked,
+            health: ContainerHealth::Unchecked,
             start_period: Duration::ZERO,
-            starting_for: Duration::ZERO,
+            max_starting_time: Duration::ZERO,
             exit_code: 0,
             error: String::new(),
             restarts: 0,
@@ -173,8 +173,8 @@ pub(crate) mod testing {
             id: String::new(),
             restore_policy: RestorePolicy::default(),
             compose: None,
-            joins: Vec::new(),
-            lacks: None,
+            shares_with: Vec::new(),
+            missing_namespace_owner: None,
             ports: Vec::new(),
         }
     }
@@ -182,12 +182,12 @@ pub(crate) mod testing {
 
 /// A container's Compose project, service and dependencies, as read from its labels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Compose {
+pub struct ComposeLabels {
     pub project: String,
     /// The name of the Compose service. Several containers can belong to one service.
     pub service: String,
     /// The Compose services that must be started before this one.
-    pub depends_on: Vec<Dependency>,
+    pub depends_on: Vec<ComposeDependency>,
     /// Whether the `depends_on` label is absent, so that the dependencies are unknown. Compose 1
     /// and podman-compose do not write this label.
     #[serde(default)]
@@ -196,16 +196,16 @@ pub struct Compose {
 
 /// One `depends_on` entry of a Compose service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Dependency {
+pub struct ComposeDependency {
     pub service: String,
     /// The condition that the dependency must meet before the dependent service starts.
-    pub until: Until,
+    pub until: DependencyCondition,
 }
 
 /// The state that a container must reach before containers that depend on it are started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Until {
+pub enum DependencyCondition {
     /// Compose's `service_completed_successfully`. Such a dependency had already exited when the
     /// workload record was taken.
     Completed,
@@ -215,7 +215,7 @@ pub enum Until {
     Healthy,
 }
 
-impl Compose {
+impl ComposeLabels {
     /// Parses `depends_on`, the optional value of the label `com.docker.compose.depends_on`, such
     /// as `db:service_healthy:false,cache:…`.
     #[must_use]
@@ -229,11 +229,11 @@ impl Compose {
         let depends_on = parts.map(|part| {
             let (service, rest) = part.split_once(':').unwrap_or((part, ""));
             let until = match rest.split(':').next().unwrap_or_default() {
-                "service_healthy" => Until::Healthy,
-                "service_completed_successfully" => Until::Completed,
-                _ => Until::Started,
+                "service_healthy" => DependencyCondition::Healthy,
+                "service_completed_successfully" => DependencyCondition::Completed,
+                _ => DependencyCondition::Started,
             };
-            Dependency { service: service.to_owned(), until }
+            ComposeDependency { service: service.to_owned(), until }
         });
         let depends_on = depends_on.collect();
         Self { project: project.to_owned(), service: service.to_owned(), depends_on, unlabelled }
@@ -245,11 +245,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_docker_starts_containers_by_itself_and_only_by_policy() {
-        let docker = |policy| by_policy(Engine::Docker, policy);
+    fn only_docker_starts_containers_at_boot_by_restart_policy() {
+        let docker = |policy| engine_starts_at_boot(Engine::Docker, policy);
         assert!(
-            docker(Policy::Always) && docker(Policy::UnlessStopped) && docker(Policy::OnFailure)
+            docker(RestartPolicy::Always)
+                && docker(RestartPolicy::UnlessStopped)
+                && docker(RestartPolicy::OnFailure)
         );
-        assert!(!docker(Policy::No) && !by_policy(Engine::Podman, Policy::Always));
+        assert!(
+            !docker(RestartPolicy::No)
+                && !engine_starts_at_boot(Engine::Podman, RestartPolicy::Always)
+        );
     }
 }

@@ -16,18 +16,16 @@ pub enum Evidence {
     /// The probe ran and did not detect the condition.
     No,
     /// The probe could not be run.
-    Unknown {
-        why: String,
-    },
+    Unknown { why: String },
 }
 
 /// Combines the results of several probes. Any `Yes` wins. Otherwise the result is `No` only if no
 /// probe returned `Unknown`.
 #[must_use]
-pub fn combine(answers: impl IntoIterator<Item = Evidence>) -> Evidence {
+pub fn combine_evidence(results: impl IntoIterator<Item = Evidence>) -> Evidence {
     let (mut found, mut unknown) = (Vec::new(), None);
-    for answer in answers {
-        match answer {
+    for result in results {
+        match result {
             Evidence::Yes { reasons } => found.extend(reasons),
             Evidence::No => {}
             Evidence::Unknown { why } => unknown = unknown.or(Some(why)),
@@ -51,24 +49,26 @@ pub struct HealthReport {
     pub missing: Vec<String>,
     /// One message for each package of the update that may have caused the failures.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[serde(rename = "ties")] pub ties: Vec<String>,
+    #[serde(rename = "ties")]
+    pub suspect_packages: Vec<String>,
     /// Workloads that systemd or a container engine is still starting. They are neither ready nor
     /// failed.
     #[serde(default)]
-    pub awaited: Vec<Awaited>,
+    pub awaited: Vec<StartingWorkload>,
 }
 
 /// A workload that systemd or a container engine is still starting. lockkeeper does not interrupt
 /// it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Awaited {
+pub struct StartingWorkload {
     /// A description of the workload's state, such as `db.service is activating (start)`.
     pub text: String,
     /// When the workload began to start, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
     /// Whether the node counts as unhealthy until this workload is up.
-    #[serde(rename = "missed")] pub missed: bool,
+    #[serde(rename = "missed")]
+    pub required: bool,
 }
 
 impl HealthReport {
@@ -80,8 +80,8 @@ impl HealthReport {
 
     /// Returns whether nothing is failing and no required workload is still starting.
     #[must_use]
-    pub fn healthy(&self) -> bool {
-        self.failing.is_empty() && !self.awaited.iter().any(|awaited| awaited.missed)
+    pub fn is_healthy(&self) -> bool {
+        self.failing.is_empty() && !self.awaited.iter().any(|awaited| awaited.required)
     }
 }
 
@@ -94,11 +94,11 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_outweighs_what_is_unknown_and_unknown_outweighs_no() {
+    fn yes_outweighs_unknown_and_unknown_outweighs_no() {
         let unknown = || Evidence::Unknown { why: "x".into() };
-        assert_eq!(combine([unknown(), yes(&["a"])]), yes(&["a"]));
-        assert_eq!(combine([yes(&["a"]), yes(&["b"])]), yes(&["a", "b"]));
-        assert_eq!(combine([Evidence::No, unknown()]), unknown());
-        assert_eq!(combine([Evidence::No, Evidence::No]), Evidence::No);
+        assert_eq!(combine_evidence([unknown(), yes(&["a"])]), yes(&["a"]));
+        assert_eq!(combine_evidence([yes(&["a"]), yes(&["b"])]), yes(&["a", "b"]));
+        assert_eq!(combine_evidence([Evidence::No, unknown()]), unknown());
+        assert_eq!(combine_evidence([Evidence::No, Evidence::No]), Evidence::No);
     }
 }

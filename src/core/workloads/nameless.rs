@@ -5,33 +5,38 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    record::{Container, Record, RecordedContainer},
-    workload_state::Containers,
-    wrapped::{Named, is_made_up},
+    engine_commands::{ContainerKey, is_generated_name},
+    record::{Container, RecordedContainer, WorkloadRecord},
+    workload_state::ContainerMap,
 };
 
 /// Maps each stopped unnamed container in the record to the name of its replacement. A replacement
 /// is a running unnamed container with the same image and command that was created after the record
 /// was taken.
 #[must_use]
-pub fn followed(
-    record: &Record,
-    seen: &Containers,
+pub fn find_unnamed_replacements(
+    record: &WorkloadRecord,
+    observed: &ContainerMap,
     running: &[Container],
-) -> BTreeMap<Named, String> {
-    let known: BTreeSet<&str> = record.containers.iter().map(|own| own.id.as_str()).collect();
+) -> BTreeMap<ContainerKey, String> {
+    let known: BTreeSet<&str> =
+        record.containers.iter().map(|recorded| recorded.id.as_str()).collect();
     let mut others: Vec<&Container> = running
         .iter()
-        .filter(|other| !known.contains(other.id.as_str()) && is_made_up(&other.name))
+        .filter(|other| !known.contains(other.id.as_str()) && is_generated_name(&other.name))
         .filter(|other| other.created.is_some_and(|created| created > record.taken))
         .collect();
     let mut found = BTreeMap::new();
-    for own in record.containers.iter().filter(|own| is_down(own, seen)) {
+    for recorded in record.containers.iter().filter(|own| is_unnamed_and_down(own, observed)) {
         let same = |other: &&Container| {
-            (other.engine, &other.image, &other.command) == (own.engine, &own.image, &own.command)
+            (other.engine, &other.image, &other.command)
+                == (recorded.engine, &recorded.image, &recorded.command)
         };
         if let Some(at) = others.iter().position(same) {
-            found.insert((own.engine, own.name.clone()), others.swap_remove(at).name.clone());
+            found.insert(
+                (recorded.engine, recorded.name.clone()),
+                others.swap_remove(at).name.clone(),
+            );
         }
     }
     found
@@ -39,9 +44,9 @@ pub fn followed(
 
 /// Returns whether the recorded container has an engine-generated name and is not running.
 #[must_use]
-pub fn is_down(own: &RecordedContainer, seen: &Containers) -> bool {
-    let now = seen.get(&(own.engine, own.name.clone()));
-    is_made_up(&own.name) && !now.is_some_and(|now| now.running || now.restarting)
+pub fn is_unnamed_and_down(recorded: &RecordedContainer, observed: &ContainerMap) -> bool {
+    let now = observed.get(&(recorded.engine, recorded.name.clone()));
+    is_generated_name(&recorded.name) && !now.is_some_and(|now| now.running || now.restarting)
 }
 
 #[cfg(test)]
@@ -50,10 +55,10 @@ mod tests {
 
     use super::*;
     use crate::workloads::{
-        container::testing::running,
-        record::{Unit, Units},
-        unit::testing::{service, words},
-        workload_state::{Observed, WorkloadState},
+        container::testing::running_container,
+        record::{SystemdUnit, Units},
+        unit::testing::{running_service, to_strings},
+        workload_state::{ObservedWorkloads, WorkloadState},
     };
 
     fn at(second: i64) -> Option<Timestamp> {
@@ -65,39 +70,48 @@ mod tests {
         Container {
             id: format!("{name}-id"),
             image: "myqueue".to_owned(),
-            command: words(&["work"]),
+            command: to_strings(&["work"]),
             created: at(second),
             started: at(second),
-            ..running(name)
+            ..running_container(name)
         }
     }
 
-    fn record(units: &[Unit], containers: &[Container]) -> Record {
+    fn record(units: &[SystemdUnit], containers: &[Container]) -> WorkloadRecord {
         let units: Units = units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect();
-        Record::of(String::new(), at(100).unwrap(), &units, containers)
+        WorkloadRecord::new(String::new(), at(100).unwrap(), &units, containers)
     }
 
     /// Returns the containers that lockkeeper would start after a boot that left `old` stopped and
     /// created `new`.
-    fn started(record: &Record, old: &[Container], new: &[Container]) -> Vec<String> {
+    fn containers_to_start(
+        record: &WorkloadRecord,
+        old: &[Container],
+        new: &[Container],
+    ) -> Vec<String> {
         let old = old.iter().map(|container| {
             let stopped =
                 Container { running: false, status: "exited".to_owned(), ..container.clone() };
             ((container.engine, container.name.clone()), stopped)
         });
-        let containers: Containers = old.collect();
-        let followed = followed(record, &containers, new);
-        let now = Observed { containers, followed, ..Observed::default() };
-        let down = record.containers.iter().filter(|own| match now.container(own) {
-            WorkloadState::Down(_) => true,
-            WorkloadState::Gone(_) => false,
-            other => panic!("{own}: {other:?}"),
-        });
-        down.map(|own| own.name.clone()).collect()
+        let containers: ContainerMap = old.collect();
+        let followed = find_unnamed_replacements(record, &containers, new);
+        let now = ObservedWorkloads {
+            containers,
+            replacements: followed,
+            ..ObservedWorkloads::default()
+        };
+        let down =
+            record.containers.iter().filter(|recorded| match now.container_state(recorded) {
+                WorkloadState::Down(_) => true,
+                WorkloadState::Gone(_) => false,
+                other => panic!("{recorded}: {other:?}"),
+            });
+        down.map(|recorded| recorded.name.clone()).collect()
     }
 
     #[test]
-    fn names_that_an_engine_makes_up_are_told_from_those_of_people() {
+    fn engine_generated_names_are_recognised() {
         for (name, expected) in [
             ("brave_bohr", true),
             ("brave_bohr3", true),
@@ -106,30 +120,40 @@ mod tests {
             ("shop_db_1", false),
             ("_x", false),
         ] {
-            assert_eq!(is_made_up(name), expected, "{name}");
+            assert_eq!(is_generated_name(name), expected, "{name}");
         }
     }
 
     #[test]
-    fn a_container_without_a_name_is_not_started_beside_its_successor() {
+    fn unnamed_container_is_not_started_if_it_was_replaced() {
         let old = [worker("brave_bohr", 1), worker("calm_curie", 2)];
         let record = record(&[], &old);
-        let other = Container { command: words(&["serve"]), ..worker("deft_dirac", 200) };
+        let other = Container { command: to_strings(&["serve"]), ..worker("deft_dirac", 200) };
         let before = worker("eager_euler", 50);
         let named = worker("worker", 200);
-        assert_eq!(started(&record, &old, &[other, before, named]), ["brave_bohr", "calm_curie"]);
-        assert_eq!(started(&record, &old, &[worker("fond_fermi", 200)]), ["calm_curie"]);
+        assert_eq!(
+            containers_to_start(&record, &old, &[other, before, named]),
+            ["brave_bohr", "calm_curie"]
+        );
+        assert_eq!(
+            containers_to_start(&record, &old, &[worker("fond_fermi", 200)]),
+            ["calm_curie"]
+        );
         let both = [worker("fond_fermi", 200), worker("glad_gauss", 201)];
-        assert_eq!(started(&record, &old, &both), [""; 0]);
+        assert_eq!(containers_to_start(&record, &old, &both), [""; 0]);
     }
 
     #[test]
-    fn a_container_that_a_unit_makes_without_a_name_is_that_units_affair() {
-        let start = words(&["/usr/bin/docker", "run", "myqueue"]);
-        let unit = Unit { starts: vec![start], since: at(30), ..service("queue.service") };
+    fn unnamed_container_created_by_a_unit_is_left_to_that_unit() {
+        let start = to_strings(&["/usr/bin/docker", "run", "myqueue"]);
+        let unit = SystemdUnit {
+            exec_start: vec![start],
+            since: at(30),
+            ..running_service("queue.service")
+        };
         let old = [worker("brave_bohr", 1), worker("calm_curie", 31)];
         let record = record(&[unit], &old);
         assert_eq!(record.containers[1].unit.as_deref(), Some("queue.service"));
-        assert_eq!(started(&record, &old, &[]), ["brave_bohr"]);
+        assert_eq!(containers_to_start(&record, &old, &[]), ["brave_bohr"]);
     }
 }

@@ -4,170 +4,184 @@
 use std::collections::BTreeSet;
 
 use super::{
-    container::{Dependency, Until},
+    container::{ComposeDependency, DependencyCondition},
     record::RecordedContainer,
 };
 
 /// A dependency of one container on another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Need {
+pub struct ContainerDependency {
     /// The index of the required container in the workload record.
-    pub on: usize,
+    pub index: usize,
     /// The state that the required container must reach first.
-    pub until: Until,
+    pub condition: DependencyCondition,
 }
 
 /// The dependency graph of the recorded containers, with warnings about dependencies that cannot be
 /// honoured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Order {
+pub struct ContainerStartOrder {
     /// The dependencies of each container, indexed like the containers in the workload record.
-    pub needs: Vec<Vec<Need>>,
-    pub doubts: Vec<String>,
+    pub dependencies: Vec<Vec<ContainerDependency>>,
+    pub warnings: Vec<String>,
 }
 
-impl Order {
+impl ContainerStartOrder {
     /// Builds the dependency graph from the containers' labels and shared namespaces. Circular
     /// dependencies are dropped, so the affected containers start in their previous order.
     #[must_use]
-    pub fn of(containers: &[RecordedContainer]) -> Self {
-        let mut order = Self { needs: Vec::new(), doubts: Vec::new() };
+    pub fn from_containers(containers: &[RecordedContainer]) -> Self {
+        let mut order = Self { dependencies: Vec::new(), warnings: Vec::new() };
         for (at, container) in containers.iter().enumerate() {
-            let mut needs = joined(containers, container);
-            needs.extend(before(containers, at));
+            let mut needs = sharing_dependencies(containers, container);
+            needs.extend(implicit_project_dependency(containers, at));
             for dependency in container.compose.iter().flat_map(|compose| &compose.depends_on) {
-                let found = of_service(containers, container, dependency);
+                let found = service_dependencies(containers, container, dependency);
                 // A dependency that ran to completion was not running, so it is not in the record.
-                if found.is_empty() && dependency.until != Until::Completed {
-                    order.doubts.push(format!(
+                if found.is_empty() && dependency.until != DependencyCondition::Completed {
+                    order.warnings.push(format!(
                         "{container} depends on {}, which was not running before: ignoring this dependency",
                         dependency.service
                     ));
                 }
                 needs.extend(found);
             }
-            order.needs.push(needs);
+            order.dependencies.push(needs);
         }
-        order.open_circles(containers);
+        order.break_cycles(containers);
         order
     }
 
     /// Returns `indices` plus the indices of all their transitive dependencies, in the previous
     /// start order.
     #[must_use]
-    pub fn with_needs(&self, places: &[usize]) -> Vec<usize> {
-        let (mut all, mut due) = (BTreeSet::new(), places.to_vec());
-        while let Some(at) = due.pop() {
+    pub fn with_dependencies(&self, indices: &[usize]) -> Vec<usize> {
+        let (mut all, mut pending) = (BTreeSet::new(), indices.to_vec());
+        while let Some(at) = pending.pop() {
             if all.insert(at) {
-                due.extend(self.needs[at].iter().map(|need| need.on));
+                pending.extend(self.dependencies[at].iter().map(|need| need.index));
             }
         }
         all.into_iter().collect()
     }
 
-    fn open_circles(&mut self, containers: &[RecordedContainer]) {
-        let mut left: Vec<usize> = (0..containers.len()).collect();
+    fn break_cycles(&mut self, containers: &[RecordedContainer]) {
+        let mut remaining: Vec<usize> = (0..containers.len()).collect();
         loop {
-            let blocked = |of: &usize| self.needs[*of].iter().any(|need| left.contains(&need.on));
-            let still: Vec<usize> = left.iter().copied().filter(blocked).collect();
-            if still.len() == left.len() {
+            let blocked = |index: &usize| {
+                self.dependencies[*index].iter().any(|need| remaining.contains(&need.index))
+            };
+            let still: Vec<usize> = remaining.iter().copied().filter(blocked).collect();
+            if still.len() == remaining.len() {
                 break;
             }
-            left = still;
+            remaining = still;
         }
-        if left.is_empty() {
+        if remaining.is_empty() {
             return;
         }
-        let names: Vec<String> = left.iter().map(|at| containers[*at].to_string()).collect();
-        self.doubts.push(format!(
+        let names: Vec<String> = remaining.iter().map(|at| containers[*at].to_string()).collect();
+        self.warnings.push(format!(
             "{}: circular dependency, so these are started in their previous order",
             names.join(", ")
         ));
-        for at in &left {
-            self.needs[*at].retain(|need| !left.contains(&need.on));
+        for at in &remaining {
+            self.dependencies[*at].retain(|need| !remaining.contains(&need.index));
         }
     }
 }
 
 /// Returns dependencies on the containers whose namespaces or volumes `container` uses.
-fn joined(containers: &[RecordedContainer], of: &RecordedContainer) -> Vec<Need> {
+fn sharing_dependencies(
+    containers: &[RecordedContainer],
+    container: &RecordedContainer,
+) -> Vec<ContainerDependency> {
     let found = |wanted: &String| {
         containers.iter().position(|other| {
-            other.engine == of.engine
+            other.engine == container.engine
                 && (other.name == *wanted || (!other.id.is_empty() && other.id == *wanted))
         })
     };
-    of.joins.iter().filter_map(found).map(|on| Need { on, until: Until::Started }).collect()
+    container
+        .shares_with
+        .iter()
+        .filter_map(found)
+        .map(|on| ContainerDependency { index: on, condition: DependencyCondition::Started })
+        .collect()
 }
 
 /// Returns a dependency on the previously started container of the same Compose project, if no
 /// container of the project has a `depends_on` label. If any has one, containers without the label
 /// have no dependencies.
-fn before(containers: &[RecordedContainer], at: usize) -> Option<Need> {
-    let of = &containers[at];
-    let own = of.compose.as_ref()?;
-    let of_project = |other: &&RecordedContainer| {
+fn implicit_project_dependency(
+    containers: &[RecordedContainer],
+    at: usize,
+) -> Option<ContainerDependency> {
+    let container = &containers[at];
+    let labels = container.compose.as_ref()?;
+    let is_in_project = |other: &&RecordedContainer| {
         let project = other.compose.as_ref().map(|compose| &compose.project);
-        other.engine == of.engine && project == Some(&own.project)
+        other.engine == container.engine && project == Some(&labels.project)
     };
-    let says = |other: &RecordedContainer| other.compose.as_ref().is_some_and(|c| !c.unlabelled);
-    if containers.iter().filter(of_project).any(says) {
+    let has_depends_on_label =
+        |other: &RecordedContainer| other.compose.as_ref().is_some_and(|c| !c.unlabelled);
+    if containers.iter().filter(is_in_project).any(has_depends_on_label) {
         return None;
     }
-    let on = containers[..at].iter().rposition(|other| of_project(&other))?;
-    Some(Need { on, until: Until::Started })
+    let on = containers[..at].iter().rposition(|other| is_in_project(&other))?;
+    Some(ContainerDependency { index: on, condition: DependencyCondition::Started })
 }
 
-fn of_service(
+fn service_dependencies(
     containers: &[RecordedContainer],
-    of: &RecordedContainer,
-    dependency: &Dependency,
-) -> Vec<Need> {
+    container: &RecordedContainer,
+    dependency: &ComposeDependency,
+) -> Vec<ContainerDependency> {
     let same = |other: &RecordedContainer| {
-        other.engine == of.engine
-            && other.compose.as_ref().zip(of.compose.as_ref()).is_some_and(|(other, own)| {
+        other.engine == container.engine
+            && other.compose.as_ref().zip(container.compose.as_ref()).is_some_and(|(other, own)| {
                 other.project == own.project && other.service == dependency.service
             })
     };
     let found = containers.iter().enumerate().filter(|(_, other)| same(other));
-    found.map(|(on, _)| Need { on, until: dependency.until }).collect()
+    found.map(|(on, _)| ContainerDependency { index: on, condition: dependency.until }).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::workloads::{
-        container::Compose,
-        record::{Engine, Policy},
+        container::ComposeLabels,
+        record::{Engine, RestartPolicy},
     };
 
     fn container(service: &str, depends_on: &str) -> RecordedContainer {
         RecordedContainer {
             starter: None,
-            left: None,
-            lacks: None,
-            anew: false,
+            skip_reason: None,
+            missing_namespace_owner: None,
+            unit_creates_new: false,
             command: Vec::new(),
             engine: Engine::Docker,
             name: format!("shop-{service}-1"),
             id: format!("id-of-{service}"),
             image: "web".to_owned(),
-            policy: Policy::No,
+            policy: RestartPolicy::No,
             unit: None,
             removes_itself: false,
             unhealthy: false,
             started: None,
-            restless: false,
-            restore: crate::workloads::restore_policy::Restore::Required,
+            in_restart_loop: false,
+            restore: crate::workloads::restore_policy::RestoreMode::Required,
             health_timeout_secs: None,
-            compose: Some(Compose::new("shop", service, Some(depends_on))),
-            joins: Vec::new(),
+            compose: Some(ComposeLabels::new("shop", service, Some(depends_on))),
+            shares_with: Vec::new(),
         }
     }
 
     #[test]
     fn conditions_are_read_from_the_label() {
-        let compose = Compose::new(
+        let compose = ComposeLabels::new(
             "shop",
             "web",
             Some(
@@ -177,86 +191,110 @@ mod tests {
         let read: Vec<_> =
             compose.depends_on.iter().map(|d| (d.service.as_str(), d.until)).collect();
         let expected = [
-            ("db", Until::Healthy),
-            ("cache", Until::Started),
-            ("migrate", Until::Completed),
-            ("old", Until::Started),
+            ("db", DependencyCondition::Healthy),
+            ("cache", DependencyCondition::Started),
+            ("migrate", DependencyCondition::Completed),
+            ("old", DependencyCondition::Started),
         ];
         assert_eq!(read, expected);
-        assert!(Compose::new("shop", "web", Some("")).depends_on.is_empty());
+        assert!(ComposeLabels::new("shop", "web", Some("")).depends_on.is_empty());
     }
 
     #[test]
-    fn a_service_needs_all_containers_of_what_it_depends_on_in_its_own_project() {
+    fn dependency_covers_all_containers_of_the_service_in_the_same_project() {
         let web = container(
             "web",
             "db:service_healthy:false,migrate:service_completed_successfully:false",
         );
         let second = RecordedContainer { name: "shop-db-2".to_owned(), ..container("db", "") };
         let other = RecordedContainer {
-            compose: Some(Compose::new("blog", "db", Some(""))),
+            compose: Some(ComposeLabels::new("blog", "db", Some(""))),
             ..container("db", "")
         };
         let podman = RecordedContainer { engine: Engine::Podman, ..container("db", "") };
-        let order = Order::of(&[web, container("db", ""), second, other, podman]);
-        let need = |on| Need { on, until: Until::Healthy };
-        assert_eq!(order.needs[0], [need(1), need(2)]);
-        assert!(order.needs[1..].iter().all(Vec::is_empty) && order.doubts.is_empty());
+        let order = ContainerStartOrder::from_containers(&[
+            web,
+            container("db", ""),
+            second,
+            other,
+            podman,
+        ]);
+        let need = |on| ContainerDependency { index: on, condition: DependencyCondition::Healthy };
+        assert_eq!(order.dependencies[0], [need(1), need(2)]);
+        assert!(order.dependencies[1..].iter().all(Vec::is_empty) && order.warnings.is_empty());
         assert_eq!(
-            (order.with_needs(&[0]), order.with_needs(&[4, 3])),
+            (order.with_dependencies(&[0]), order.with_dependencies(&[4, 3])),
             (vec![0, 1, 2], vec![3, 4])
         );
     }
 
     #[test]
-    fn a_project_whose_labels_say_nothing_is_started_one_after_the_other_as_before() {
-        let of = |project: &str, service: &str| RecordedContainer {
-            compose: Some(Compose::new(project, service, None)),
+    fn project_without_dependency_labels_starts_sequentially_in_previous_order() {
+        let in_project = |project: &str, service: &str| RecordedContainer {
+            compose: Some(ComposeLabels::new(project, service, None)),
             ..container(service, "")
         };
         let alone = RecordedContainer { compose: None, ..container("alone", "") };
-        let all =
-            [of("shop", "db"), of("blog", "db"), alone, of("shop", "web"), of("shop", "proxy")];
-        let need = |on| vec![Need { on, until: Until::Started }];
-        let order = Order::of(&all);
-        assert_eq!(order.needs, [vec![], vec![], vec![], need(0), need(3)]);
-        assert!(order.doubts.is_empty());
+        let all = [
+            in_project("shop", "db"),
+            in_project("blog", "db"),
+            alone,
+            in_project("shop", "web"),
+            in_project("shop", "proxy"),
+        ];
+        let need =
+            |on| vec![ContainerDependency { index: on, condition: DependencyCondition::Started }];
+        let order = ContainerStartOrder::from_containers(&all);
+        assert_eq!(order.dependencies, [vec![], vec![], vec![], need(0), need(3)]);
+        assert!(order.warnings.is_empty());
     }
 
     #[test]
-    fn one_label_says_that_who_has_none_needs_nothing() {
+    fn unlabelled_container_has_no_dependencies_if_its_project_uses_labels() {
         let unlabelled = |service: &str| RecordedContainer {
-            compose: Some(Compose::new("shop", service, None)),
+            compose: Some(ComposeLabels::new("shop", service, None)),
             ..container(service, "")
         };
         // The previous start order contradicts the label, and the label must win.
         let all = [container("web", "db:service_started:false"), unlabelled("db"), unlabelled("x")];
-        let order = Order::of(&all);
-        assert_eq!(order.needs, [vec![Need { on: 1, until: Until::Started }], vec![], vec![]]);
-        assert!(order.doubts.is_empty());
+        let order = ContainerStartOrder::from_containers(&all);
+        assert_eq!(
+            order.dependencies,
+            [
+                vec![ContainerDependency { index: 1, condition: DependencyCondition::Started }],
+                vec![],
+                vec![]
+            ]
+        );
+        assert!(order.warnings.is_empty());
     }
 
     #[test]
-    fn a_container_in_anothers_network_needs_it_by_name_or_id() {
+    fn shared_network_creates_a_dependency_by_name_or_id() {
         let joins = |name: &str| RecordedContainer {
-            joins: vec![name.to_owned()],
+            shares_with: vec![name.to_owned()],
             compose: None,
             ..container("web", "")
         };
         let db = container("db", "");
-        let order = Order::of(&[db, joins("shop-db-1"), joins("id-of-db"), joins("gone")]);
-        let need = Need { on: 0, until: Until::Started };
-        assert_eq!(order.needs, [vec![], vec![need], vec![need], vec![]]);
+        let order = ContainerStartOrder::from_containers(&[
+            db,
+            joins("shop-db-1"),
+            joins("id-of-db"),
+            joins("gone"),
+        ]);
+        let need = ContainerDependency { index: 0, condition: DependencyCondition::Started };
+        assert_eq!(order.dependencies, [vec![], vec![need], vec![need], vec![]]);
     }
 
     #[test]
-    fn circles_are_opened_and_named_and_the_rest_keeps_its_order() {
+    fn circular_and_missing_dependencies_are_dropped_with_a_warning() {
         let all =
             [container("a", "b"), container("b", "a"), container("c", "a"), container("d", "x")];
-        let order = Order::of(&all);
-        assert!(order.needs.iter().take(2).all(Vec::is_empty));
+        let order = ContainerStartOrder::from_containers(&all);
+        assert!(order.dependencies.iter().take(2).all(Vec::is_empty));
         assert_eq!(
-            order.doubts,
+            order.warnings,
             [
                 "container shop-d-1 (docker) depends on x, which was not running before: ignoring this dependency",
                 "container shop-a-1 (docker), container shop-b-1 (docker), container shop-c-1 (docker): \

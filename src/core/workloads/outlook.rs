@@ -4,24 +4,25 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    boot::{Boot, Comes, Machine},
-    owner::{Owner, Starter},
-    record::Record,
-    restore_policy::Restore,
+    boot::{AfterReboot, BootGraph, GuestMachine},
+    owner::{WorkloadOwner, WorkloadStarter},
+    record::WorkloadRecord,
+    restore_policy::RestoreMode,
     risk,
 };
 
 /// A prediction of what a reboot would do to the workloads on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outlook {
+pub struct RebootOutlook {
     /// One row for each running workload.
-    pub workloads: Vec<Row>,
+    pub workloads: Vec<OutlookRow>,
     /// Units that are already failing, and therefore will not count against an update.
     pub failing: Vec<String>,
     /// Problems that prevent taking the workload record, and therefore block updates.
     pub blocking: Vec<String>,
     /// Warnings about restore settings that are invalid or unreadable.
-    #[serde(rename = "doubts")] pub doubts: Vec<String>,
+    #[serde(rename = "doubts")]
+    pub warnings: Vec<String>,
     /// Other problems that any reboot could cause, and the users or engines that an update would
     /// skip.
     #[serde(default)]
@@ -34,7 +35,7 @@ pub struct Outlook {
 
 /// The reboot prediction for one workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
+pub struct OutlookRow {
     /// The user who runs the workload, or `None` for a system workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -42,9 +43,10 @@ pub struct Row {
     pub name: String,
     /// The party that is responsible for running the workload after a reboot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub owner: Option<Owner>,
+    pub owner: Option<WorkloadOwner>,
     /// Whether and how the workload comes back after a reboot.
-    #[serde(rename = "comes")] pub comes: Comes,
+    #[serde(rename = "comes")]
+    pub after_reboot: AfterReboot,
     /// The reason for the prediction, such as the unit that pulls the workload in. It also explains
     /// the owner.
     pub why: String,
@@ -52,40 +54,49 @@ pub struct Row {
     #[serde(default)]
     pub at_risk: bool,
     /// Whether the workload must come back for the node to be healthy.
-    pub restore: Restore,
+    pub restore: RestoreMode,
 }
 
-impl Outlook {
+impl RebootOutlook {
     /// Predicts the effect of a reboot on the workloads in `record`, and on transient units, guest
     /// machines and manual mounts.
     #[must_use]
-    pub fn of(record: &Record, boot: &Boot) -> Self {
+    pub fn predict(record: &WorkloadRecord, boot: &BootGraph) -> Self {
         let units = record.units.iter().map(|unit| {
-            let foreseen = Foreseen { starter: unit.starter, left: unit.left.is_some() };
-            foreseen.row(unit.name.clone(), boot.unit(unit), unit.restore)
+            let ownership =
+                RowOwnership { starter: unit.starter, skipped: unit.skip_reason.is_some() };
+            ownership.build_row(unit.name.clone(), boot.predict_unit(unit), unit.restore)
         });
-        let containers = record.containers.iter().map(|own| {
-            let foreseen = Foreseen { starter: own.starter, left: own.left.is_some() };
-            let mut row = foreseen.row(own.to_string(), boot.container(record, own), own.restore);
-            if own.unhealthy {
+        let containers = record.containers.iter().map(|container| {
+            let ownership = RowOwnership {
+                starter: container.starter,
+                skipped: container.skip_reason.is_some(),
+            };
+            let mut row = ownership.build_row(
+                container.to_string(),
+                boot.predict_container(record, container),
+                container.restore,
+            );
+            if container.unhealthy {
                 row.why.push_str("; already unhealthy");
             }
             row
         });
         let lost = |name: String, starter, why: String| {
-            let foreseen = Foreseen { starter: Some(starter), left: false };
-            foreseen.row(name, (Comes::Lost, why), Restore::No)
+            let ownership = RowOwnership { starter: Some(starter), skipped: false };
+            ownership.build_row(name, (AfterReboot::Lost, why), RestoreMode::No)
         };
-        let transient = boot.transient(record).map(|unit| {
+        let transient = boot.transient_units(record).map(|unit| {
             let why = "transient unit created by systemd-run".to_owned();
-            lost(unit.name.clone(), Starter::Done, why)
+            lost(unit.name.clone(), WorkloadStarter::FinishedJob, why)
         });
-        let machines = boot.machines.iter().map(|Machine { name, why }| {
-            lost(format!("machine {name}"), Starter::Nobody, (*why).to_owned())
+        let machines = boot.machines.iter().map(|GuestMachine { name, why }| {
+            lost(format!("machine {name}"), WorkloadStarter::Nobody, (*why).to_owned())
         });
-        let mounts = risk::mounted_by_hand(boot).map(|(place, kind)| {
-            let why = format!("mounted by hand ({kind}), without a mount unit or an entry in /etc/fstab");
-            lost(format!("mount {place}"), Starter::Nobody, why)
+        let mounts = risk::find_manual_mounts(boot).map(|(mount_point, kind)| {
+            let why =
+                format!("mounted by hand ({kind}), without a mount unit or an entry in /etc/fstab");
+            lost(format!("mount {mount_point}"), WorkloadStarter::Nobody, why)
         });
         Self {
             workloads: units
@@ -96,14 +107,14 @@ impl Outlook {
                 .collect(),
             failing: record.failing.clone(),
             blocking: Vec::new(),
-            doubts: record.doubts.clone(),
+            warnings: record.warnings.clone(),
             risks: Vec::new(),
             checks: Vec::new(),
         }
     }
 
     /// Returns a message for each workload that any reboot would lose, and for each other risk.
-    pub fn at_risk(&self) -> impl Iterator<Item = String> {
+    pub fn risk_messages(&self) -> impl Iterator<Item = String> {
         let rows = self.workloads.iter().filter(|row| row.at_risk).map(|row| {
             let user = row.user.as_ref().map(|user| format!("{user}: ")).unwrap_or_default();
             format!("{user}{} does not come back after a reboot: {}", row.name, row.why)
@@ -113,21 +124,35 @@ impl Outlook {
 }
 
 /// The ownership facts about a workload that are needed to build its [`OutlookRow`].
-struct Foreseen {
-    starter: Option<Starter>,
+struct RowOwnership {
+    starter: Option<WorkloadStarter>,
     /// Whether lockkeeper must not start the workload.
-    left: bool,
+    skipped: bool,
 }
 
-impl Foreseen {
-    fn row(&self, name: String, (comes, why): (Comes, String), restore: Restore) -> Row {
-        let starter = self.starter.unwrap_or(Starter::Nobody);
+impl RowOwnership {
+    fn build_row(
+        &self,
+        name: String,
+        (comes, why): (AfterReboot, String),
+        restore: RestoreMode,
+    ) -> OutlookRow {
+        let starter = self.starter.unwrap_or(WorkloadStarter::Nobody);
         let owner = starter.owner();
         // Workloads of orchestrators and job runners are not at risk: orchestrators restart theirs,
         // and a finished job need not come back.
-        let unseen = self.left && (owner == Owner::Person || starter == Starter::Done);
-        let at_risk = comes == Comes::Lost || unseen;
-        Row { user: None, name, owner: Some(owner), comes, why, at_risk, restore }
+        let unmanaged = self.skipped
+            && (owner == WorkloadOwner::Person || starter == WorkloadStarter::FinishedJob);
+        let at_risk = comes == AfterReboot::Lost || unmanaged;
+        OutlookRow {
+            user: None,
+            name,
+            owner: Some(owner),
+            after_reboot: comes,
+            why,
+            at_risk,
+            restore,
+        }
     }
 }
 
@@ -138,131 +163,142 @@ mod tests {
     use super::*;
     use crate::workloads::{
         boot::PODMAN_RESTART,
-        cluster::Managers,
-        container::{Container, testing::running},
-        record::{Engine, Policy, Unit},
+        cluster::ClusterManagers,
+        container::{Container, testing::running_container},
+        record::{Engine, RestartPolicy, SystemdUnit},
         restore_policy::RestorePolicy,
-        unit::testing::{service, words},
+        unit::testing::{running_service, to_strings},
     };
 
-    fn boot(units: &[Unit]) -> Boot {
-        let target = Unit {
+    fn boot(units: &[SystemdUnit]) -> BootGraph {
+        let target = SystemdUnit {
             sub: "active".to_owned(),
-            wanted_by: words(&["graphical.target"]),
-            ..service("multi-user.target")
+            wanted_by: to_strings(&["graphical.target"]),
+            ..running_service("multi-user.target")
         };
         let all = units.iter().chain([&target]).map(|unit| (unit.name.clone(), unit.clone()));
         let default = "graphical.target".to_owned();
-        Boot { units: all.collect(), default, ..Boot::default() }
+        BootGraph { units: all.collect(), default_target: default, ..BootGraph::default() }
     }
 
-    fn container(engine: Engine, name: &str, policy: Policy) -> Container {
+    fn container(engine: Engine, name: &str, policy: RestartPolicy) -> Container {
         let id = format!("{name}-0123456789ab");
-        Container { engine, id, policy, ..running(name) }
+        Container { engine, id, policy, ..running_container(name) }
     }
 
-    fn expected(boot: &Boot, containers: &[Container]) -> Vec<(String, Comes)> {
-        let record = Record::of(String::new(), Timestamp::UNIX_EPOCH, &boot.units, containers);
-        let rows = Outlook::of(&record, boot).workloads;
-        rows.into_iter().map(|row| (row.name, row.comes)).collect()
+    fn predictions(boot: &BootGraph, containers: &[Container]) -> Vec<(String, AfterReboot)> {
+        let record =
+            WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &boot.units, containers);
+        let rows = RebootOutlook::predict(&record, boot).workloads;
+        rows.into_iter().map(|row| (row.name, row.after_reboot)).collect()
     }
 
-    fn no() -> RestorePolicy {
-        RestorePolicy { restore: Some(Restore::No), ..RestorePolicy::default() }
+    fn restore_disabled() -> RestorePolicy {
+        RestorePolicy { restore: Some(RestoreMode::No), ..RestorePolicy::default() }
     }
 
     #[test]
-    fn a_unit_comes_by_itself_when_the_boot_pulls_it_in_by_however_many_others() {
-        let by = |name: &str, by: &[&str]| Unit { wanted_by: words(by), ..service(name) };
+    fn unit_pulled_in_transitively_at_boot_comes_back_by_itself() {
+        let by = |name: &str, by: &[&str]| SystemdUnit {
+            wanted_by: to_strings(by),
+            ..running_service(name)
+        };
         let boot = boot(&[
-            service("web.service"),
+            running_service("web.service"),
             by("part.service", &["web.service"]),
             by("by-hand.service", &[]),
             by("with-it.service", &["by-hand.service"]),
             by("ring-a.service", &["ring-b.service"]),
             by("ring-b.service", &["ring-a.service"]),
             by("unknown.service", &["rescue.target"]),
-            Unit { restore_policy: no(), ..by("unwanted.service", &[]) },
-            Unit { restore_policy: no(), ..service("unwanted-and-enabled.service") },
+            SystemdUnit { restore_policy: restore_disabled(), ..by("unwanted.service", &[]) },
+            SystemdUnit {
+                restore_policy: restore_disabled(),
+                ..running_service("unwanted-and-enabled.service")
+            },
         ]);
-        let found = expected(&boot, &[]);
-        let of = |name: &str| found.iter().find(|(n, _)| n == name).map(|(_, comes)| *comes);
+        let found = predictions(&boot, &[]);
+        let prediction =
+            |name: &str| found.iter().find(|(n, _)| n == name).map(|(_, comes)| *comes);
         for (name, comes) in [
-            ("web.service", Comes::ByItself),
-            ("part.service", Comes::ByItself),
-            ("by-hand.service", Comes::Started),
-            ("with-it.service", Comes::Started),
-            ("ring-a.service", Comes::Started),
-            ("unknown.service", Comes::Started),
-            ("unwanted.service", Comes::LeftDown),
-            ("unwanted-and-enabled.service", Comes::ByItself),
+            ("web.service", AfterReboot::ByItself),
+            ("part.service", AfterReboot::ByItself),
+            ("by-hand.service", AfterReboot::StartedByLockkeeper),
+            ("with-it.service", AfterReboot::StartedByLockkeeper),
+            ("ring-a.service", AfterReboot::StartedByLockkeeper),
+            ("unknown.service", AfterReboot::StartedByLockkeeper),
+            ("unwanted.service", AfterReboot::LeftDown),
+            ("unwanted-and-enabled.service", AfterReboot::ByItself),
         ] {
-            assert_eq!(of(name), Some(comes), "{name}");
+            assert_eq!(prediction(name), Some(comes), "{name}");
         }
     }
 
     #[test]
-    fn a_container_comes_as_its_engine_or_its_unit_does() {
+    fn container_prediction_follows_its_restart_policy_or_unit() {
         let named = |unit: &str| Some(unit.to_owned());
         let with = |unit: &str, name| Container {
             unit: named(unit),
             removes_itself: true,
-            ..container(Engine::Podman, name, Policy::No)
+            ..container(Engine::Podman, name, RestartPolicy::No)
         };
         let all = [
-            container(Engine::Docker, "always", Policy::Always),
-            container(Engine::Docker, "by-hand", Policy::No),
-            Container { restore_policy: no(), ..container(Engine::Docker, "unwanted", Policy::No) },
+            container(Engine::Docker, "always", RestartPolicy::Always),
+            container(Engine::Docker, "by-hand", RestartPolicy::No),
+            Container {
+                restore_policy: restore_disabled(),
+                ..container(Engine::Docker, "unwanted", RestartPolicy::No)
+            },
             Container {
                 removes_itself: true,
-                ..container(Engine::Docker, "thrown-away", Policy::No)
+                ..container(Engine::Docker, "thrown-away", RestartPolicy::No)
             },
-            container(Engine::Podman, "podman-always", Policy::Always),
-            container(Engine::Podman, "podman-until", Policy::UnlessStopped),
+            container(Engine::Podman, "podman-always", RestartPolicy::Always),
+            container(Engine::Podman, "podman-until", RestartPolicy::UnlessStopped),
             with("db.service", "in-unit"),
             with("by-hand.service", "in-unit-by-hand"),
             with("gone.service", "in-no-unit"),
         ];
-        let by_hand = Unit { wanted_by: vec![], ..service("by-hand.service") };
-        let of = |boot: &Boot| {
-            let found = expected(boot, &all);
+        let by_hand = SystemdUnit { wanted_by: vec![], ..running_service("by-hand.service") };
+        let predict = |boot: &BootGraph| {
+            let found = predictions(boot, &all);
             move |name: &str| {
                 found.iter().find(|(n, _)| n.contains(&format!(" {name} "))).unwrap().1
             }
         };
-        let without = of(&boot(&[service("db.service"), by_hand.clone()]));
+        let without = predict(&boot(&[running_service("db.service"), by_hand.clone()]));
         for (name, comes) in [
-            ("always", Comes::ByItself),
-            ("by-hand", Comes::Started),
-            ("unwanted", Comes::LeftDown),
-            ("thrown-away", Comes::Lost),
-            ("podman-always", Comes::Started),
-            ("podman-until", Comes::Started),
-            ("in-unit", Comes::ByItself),
-            ("in-unit-by-hand", Comes::Started),
-            ("in-no-unit", Comes::Lost),
+            ("always", AfterReboot::ByItself),
+            ("by-hand", AfterReboot::StartedByLockkeeper),
+            ("unwanted", AfterReboot::LeftDown),
+            ("thrown-away", AfterReboot::Lost),
+            ("podman-always", AfterReboot::StartedByLockkeeper),
+            ("podman-until", AfterReboot::StartedByLockkeeper),
+            ("in-unit", AfterReboot::ByItself),
+            ("in-unit-by-hand", AfterReboot::StartedByLockkeeper),
+            ("in-no-unit", AfterReboot::Lost),
         ] {
             assert_eq!(without(name), comes, "{name}");
         }
-        let restart = Unit {
+        let restart = SystemdUnit {
             sub: "exited".to_owned(),
             service_type: "oneshot".to_owned(),
-            ..service(PODMAN_RESTART)
+            ..running_service(PODMAN_RESTART)
         };
-        let with_it = of(&boot(&[service("db.service"), by_hand, restart]));
-        assert_eq!(with_it("podman-always"), Comes::ByItself);
-        assert_eq!(with_it("podman-until"), Comes::Started);
+        let with_restart_unit = predict(&boot(&[running_service("db.service"), by_hand, restart]));
+        assert_eq!(with_restart_unit("podman-always"), AfterReboot::ByItself);
+        assert_eq!(with_restart_unit("podman-until"), AfterReboot::StartedByLockkeeper);
     }
 
     #[test]
-    fn what_was_made_at_run_time_is_lost_and_podmans_own_checks_are_not_told_of() {
-        let transient = |name: &str| Unit {
+    fn transient_units_are_lost_and_podman_health_check_units_are_omitted() {
+        let transient = |name: &str| SystemdUnit {
             transient: true,
             wanted_by: vec![],
             file: String::new(),
-            ..service(name)
+            ..running_service(name)
         };
-        let waiting = |sub: &str, name| Unit { sub: sub.to_owned(), ..transient(name) };
+        let waiting = |sub: &str, name| SystemdUnit { sub: sub.to_owned(), ..transient(name) };
         let mut boot = boot(&[
             transient("run-u7.service"),
             waiting("waiting", "run-u8.timer"),
@@ -270,22 +306,26 @@ mod tests {
             transient("db-0123456789ab-77.service"),
             transient("lockkeeper-user-1000-record.service"),
         ]);
-        boot.machines.push(Machine { name: "debian".to_owned(), why: "started by hand" });
-        let found = expected(&boot, &[container(Engine::Podman, "db", Policy::No)]);
+        boot.machines.push(GuestMachine { name: "debian".to_owned(), why: "started by hand" });
+        let found = predictions(&boot, &[container(Engine::Podman, "db", RestartPolicy::No)]);
         let lost: Vec<&str> = found
             .iter()
-            .filter(|(_, comes)| *comes == Comes::Lost)
+            .filter(|(_, comes)| *comes == AfterReboot::Lost)
             .map(|(name, _)| name.as_str())
             .collect();
         assert_eq!(lost, ["run-u7.service", "run-u8.timer", "machine debian"]);
     }
 
     #[test]
-    fn what_any_reboot_loses_is_at_risk_and_what_others_see_to_is_not() {
-        let by_hand = |name: &str| Unit { wanted_by: vec![], ..service(name) };
-        let mount = Unit { wanted_by: words(&["vault.service"]), ..service("srv-crypt.mount") };
-        let of = |file: &str, name: &str| Unit { file: file.to_owned(), ..by_hand(name) };
-        let import = Unit {
+    fn lost_workloads_are_at_risk_but_orchestrated_ones_are_not() {
+        let by_hand = |name: &str| SystemdUnit { wanted_by: vec![], ..running_service(name) };
+        let mount = SystemdUnit {
+            wanted_by: to_strings(&["vault.service"]),
+            ..running_service("srv-crypt.mount")
+        };
+        let with_file =
+            |file: &str, name: &str| SystemdUnit { file: file.to_owned(), ..by_hand(name) };
+        let import = SystemdUnit {
             sub: "exited".to_owned(),
             file_state: "static".to_owned(),
             ..by_hand("import.service")
@@ -295,47 +335,56 @@ mod tests {
             by_hand("vault.service"),
             mount,
             import,
-            Unit { restore_policy: no(), ..by_hand("unwanted.service") },
-            of("/run/systemd/system/made.service", "made.service"),
-            of("/run/systemd/generator/sysv.service", "sysv.service"),
+            SystemdUnit { restore_policy: restore_disabled(), ..by_hand("unwanted.service") },
+            with_file("/run/systemd/system/made.service", "made.service"),
+            with_file("/run/systemd/generator/sysv.service", "sysv.service"),
         ]);
-        let joined = Container { lacks: Some("78a4e3".to_owned()), ..running("torrent") };
-        let task = Container { starter: Some(Starter::Swarm), ..running("task") };
-        let record = Record::of(String::new(), Timestamp::UNIX_EPOCH, &boot.units, &[joined, task]);
-        let record = record.with_starters(&boot).spared(&Managers::default(), &[]);
-        let rows = Outlook::of(&record, &boot).workloads;
+        let joined = Container {
+            missing_namespace_owner: Some("78a4e3".to_owned()),
+            ..running_container("torrent")
+        };
+        let task = Container { starter: Some(WorkloadStarter::Swarm), ..running_container("task") };
+        let record =
+            WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &boot.units, &[joined, task]);
+        let record = record
+            .with_starters(&boot)
+            .with_foreign_workloads_skipped(&ClusterManagers::default(), &[]);
+        let rows = RebootOutlook::predict(&record, &boot).workloads;
         for (name, owner, comes, at_risk) in [
-            ("report.service", Owner::Person, Comes::Started, false),
-            ("vault.service", Owner::Person, Comes::LeftDown, true),
-            ("srv-crypt.mount", Owner::Person, Comes::LeftDown, true),
-            ("import.service", Owner::Job, Comes::LeftDown, true),
-            ("unwanted.service", Owner::Person, Comes::LeftDown, false),
-            ("made.service", Owner::Person, Comes::Lost, true),
-            ("sysv.service", Owner::Person, Comes::Started, false),
-            ("container torrent (docker)", Owner::Person, Comes::Lost, true),
-            ("container task (docker)", Owner::Orchestrator, Comes::LeftDown, false),
+            ("report.service", WorkloadOwner::Person, AfterReboot::StartedByLockkeeper, false),
+            ("vault.service", WorkloadOwner::Person, AfterReboot::LeftDown, true),
+            ("srv-crypt.mount", WorkloadOwner::Person, AfterReboot::LeftDown, true),
+            ("import.service", WorkloadOwner::Job, AfterReboot::LeftDown, true),
+            ("unwanted.service", WorkloadOwner::Person, AfterReboot::LeftDown, false),
+            ("made.service", WorkloadOwner::Person, AfterReboot::Lost, true),
+            ("sysv.service", WorkloadOwner::Person, AfterReboot::StartedByLockkeeper, false),
+            ("container torrent (docker)", WorkloadOwner::Person, AfterReboot::Lost, true),
+            ("container task (docker)", WorkloadOwner::Orchestrator, AfterReboot::LeftDown, false),
         ] {
             let row = rows.iter().find(|row| row.name == name).unwrap();
-            let found = (row.owner, row.comes, row.at_risk);
+            let found = (row.owner, row.after_reboot, row.at_risk);
             assert_eq!(found, (Some(owner), comes, at_risk), "{row:?}");
         }
     }
 
     #[test]
-    fn a_quadlet_of_roots_own_service_manager_is_looked_for_there() {
-        let wiki = |by: &[&str]| Unit { wanted_by: words(by), ..service("wiki.service") };
-        let own = Container {
+    fn quadlet_of_root_user_manager_is_predicted_from_that_manager() {
+        let wiki = |by: &[&str]| SystemdUnit {
+            wanted_by: to_strings(by),
+            ..running_service("wiki.service")
+        };
+        let quadlet = Container {
             unit: Some("wiki.service".to_owned()),
-            ..container(Engine::Podman, "systemd-wiki", Policy::No)
+            ..container(Engine::Podman, "systemd-wiki", RestartPolicy::No)
         };
         for (by, lingers, comes) in [
-            (&["multi-user.target"][..], true, Comes::ByItself),
-            (&["multi-user.target"], false, Comes::Lost),
-            (&[], true, Comes::Lost),
+            (&["multi-user.target"][..], true, AfterReboot::ByItself),
+            (&["multi-user.target"], false, AfterReboot::Lost),
+            (&[], true, AfterReboot::Lost),
         ] {
             let root = Some(Box::new(boot(&[wiki(by)])));
-            let boot = Boot { root, root_lingers: lingers, ..boot(&[]) };
-            let found = expected(&boot, std::slice::from_ref(&own));
+            let boot = BootGraph { root_user_manager: root, root_lingers: lingers, ..boot(&[]) };
+            let found = predictions(&boot, std::slice::from_ref(&quadlet));
             let name = "container systemd-wiki (podman)";
             assert!(found.contains(&(name.to_owned(), comes)), "{by:?} {lingers}: {found:?}");
         }

@@ -8,15 +8,15 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    container::Compose,
-    owner::Starter,
-    restless::is_restless,
-    restore_policy::Restore,
-    wrapped::{self, Named},
+    container::ComposeLabels,
+    engine_commands::{self, ContainerKey},
+    owner::WorkloadStarter,
+    restart_loop::is_in_restart_loop,
+    restore_policy::RestoreMode,
 };
 pub use super::{
-    container::{Container, Engine, Health, Policy},
-    unit::{Unit, Units},
+    container::{Container, ContainerHealth, Engine, RestartPolicy},
+    unit::{SystemdUnit, Units},
 };
 use crate::glob::any_matches;
 
@@ -25,7 +25,7 @@ pub const SCHEMA: u32 = 1;
 
 /// The units and containers that were running before an update or reboot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct WorkloadRecord {
     /// The version of the stored format. See [`SCHEMA`].
     pub schema: u32,
     /// The id of the boot during which the record was taken.
@@ -46,22 +46,24 @@ pub struct Record {
     pub checks: Vec<String>,
     /// Containers that existed but were not running.
     #[serde(default)]
-    pub stopped: Vec<Stopped>,
+    pub stopped: Vec<StoppedContainer>,
     /// Warnings about restore settings that were invalid or unreadable.
     #[serde(default)]
-    #[serde(rename = "doubts")] pub doubts: Vec<String>,
+    #[serde(rename = "doubts")]
+    pub warnings: Vec<String>,
     /// Whether the record was refreshed after packages were installed, so that it reflects the
     /// state directly before the reboot.
     #[serde(default)]
-    #[serde(rename = "settled")] pub settled: bool,
+    #[serde(rename = "settled")]
+    pub refreshed: bool,
     /// The records of rootless workloads, by user name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub users: BTreeMap<String, Record>,
+    pub users: BTreeMap<String, WorkloadRecord>,
 }
 
 /// A container that existed but was not running when the workload record was taken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stopped {
+pub struct StoppedContainer {
     pub engine: Engine,
     pub name: String,
 }
@@ -75,22 +77,23 @@ pub struct RecordedUnit {
     pub file: String,
     /// Whether lockkeeper starts the unit again, and whether the node's health depends on it.
     #[serde(default)]
-    pub restore: Restore,
+    pub restore: RestoreMode,
     /// The mechanism that starts the unit after a reboot. `None` in records written by older
     /// versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub starter: Option<Starter>,
+    pub starter: Option<WorkloadStarter>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
     /// Whether the unit was already in a restart loop before the update.
     #[serde(default)]
-    #[serde(rename = "restless")] pub restless: bool,
+    #[serde(rename = "restless")]
+    pub in_restart_loop: bool,
     /// The name of a manually started mount unit that starting this unit would pull in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mounts: Option<String>,
     /// Why lockkeeper must not start the unit. `None` if it may.
     #[serde(skip)]
-    pub left: Option<String>,
+    pub skip_reason: Option<String>,
 }
 
 /// A container that was running when the workload record was taken.
@@ -106,13 +109,14 @@ pub struct RecordedContainer {
     pub id: String,
     /// The image reference that the container was created with.
     pub image: String,
-    pub policy: Policy,
+    pub policy: RestartPolicy,
     /// The systemd unit that runs the container and brings it back after a reboot.
     pub unit: Option<String>,
     /// Whether the container's unit runs it without `--name`, and so creates an additional
     /// container at each start.
     #[serde(default)]
-    #[serde(rename = "anew")] pub anew: bool,
+    #[serde(rename = "anew")]
+    pub unit_creates_new: bool,
     /// The container's program and arguments.
     #[serde(default)]
     pub command: Vec<String>,
@@ -123,52 +127,55 @@ pub struct RecordedContainer {
     pub started: Option<Timestamp>,
     /// Whether the container was already in a restart loop before the update.
     #[serde(default)]
-    #[serde(rename = "restless")] pub restless: bool,
+    #[serde(rename = "restless")]
+    pub in_restart_loop: bool,
     /// Whether lockkeeper starts the container again, and whether the node's health depends on it.
     #[serde(default)]
-    pub restore: Restore,
+    pub restore: RestoreMode,
     /// How many seconds the container may take after its start to become healthy.
     #[serde(default)]
     pub health_timeout_secs: Option<u64>,
     /// The Compose project and service that the container belongs to.
     #[serde(default)]
-    pub compose: Option<Compose>,
+    pub compose: Option<ComposeLabels>,
     /// Names or ids of the containers whose namespaces or volumes this container uses.
     #[serde(default)]
-    #[serde(rename = "joins")] pub joins: Vec<String>,
+    #[serde(rename = "joins")]
+    pub shares_with: Vec<String>,
     /// The mechanism that starts the container after a reboot. `None` in records written by older
     /// versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub starter: Option<Starter>,
+    pub starter: Option<WorkloadStarter>,
     /// Why lockkeeper must not start the container. `None` if it may.
     #[serde(skip)]
-    pub left: Option<String>,
+    pub skip_reason: Option<String>,
     /// The id of a removed container whose namespace this container needs in order to start.
     #[serde(skip)]
-    pub lacks: Option<String>,
+    pub missing_namespace_owner: Option<String>,
 }
 
-impl Record {
+impl WorkloadRecord {
     /// Builds a record from the current units and containers. It lists only workloads that should
     /// also run after the update.
     #[must_use]
-    pub fn of(boot_id: String, taken: Timestamp, units: &Units, containers: &[Container]) -> Self {
+    pub fn new(boot_id: String, taken: Timestamp, units: &Units, containers: &[Container]) -> Self {
         let mut running: Vec<&Container> = containers.iter().filter(|c| c.running).collect();
         running.sort_by(|a, b| (a.started, &a.name).cmp(&(b.started, &b.name)));
-        let kept: Vec<&Unit> = units.values().filter(|u| u.ought_to_run()).collect();
-        let of_units = kept.iter().flat_map(|u| &u.restore_policy.doubts);
-        let doubts = of_units
-            .chain(running.iter().flat_map(|c| &c.restore_policy.doubts))
+        let kept: Vec<&SystemdUnit> = units.values().filter(|u| u.should_be_recorded()).collect();
+        let unit_warnings = kept.iter().flat_map(|u| &u.restore_policy.warnings);
+        let warnings = unit_warnings
+            .chain(running.iter().flat_map(|c| &c.restore_policy.warnings))
             .cloned()
             .collect();
-        let nameless = wrapped::made_by(&kept, &running);
-        let mut owners = owners(&kept);
+        let nameless = engine_commands::match_unnamed_containers_to_units(&kept, &running);
+        let mut owners = units_by_container(&kept);
         owners.extend(nameless.clone());
         let owner = |c: &Container| {
             c.unit.clone().or_else(|| owners.get(&(c.engine, c.name.clone())).cloned())
         };
-        let by_unit =
-            wishes_by_unit(running.iter().map(|c| (owner(c), c.restore_policy.restore())));
+        let by_unit = restore_modes_by_unit(
+            running.iter().map(|c| (owner(c), c.restore_policy.effective_mode())),
+        );
         Self {
             schema: SCHEMA,
             boot_id,
@@ -176,24 +183,24 @@ impl Record {
             units: kept
                 .into_iter()
                 .map(|u| RecordedUnit {
-                    restless: is_restless(u.restarts, u.since, taken),
-                    ..RecordedUnit::of(u, by_unit.get(&u.name))
+                    in_restart_loop: is_in_restart_loop(u.restarts, u.since, taken),
+                    ..RecordedUnit::from_unit(u, by_unit.get(&u.name))
                 })
                 .collect(),
-            failing: units.values().filter(|u| u.failing()).map(|u| u.name.clone()).collect(),
-            jobs: units.values().filter(|u| u.is_job()).map(|u| u.name.clone()).collect(),
+            failing: units.values().filter(|u| u.is_failing()).map(|u| u.name.clone()).collect(),
+            jobs: units.values().filter(|u| u.is_running_job()).map(|u| u.name.clone()).collect(),
             checks: Vec::new(),
             containers: running
                 .into_iter()
                 .map(|c| RecordedContainer {
-                    anew: nameless.contains_key(&(c.engine, c.name.clone())),
-                    restless: is_restless(c.restarts, c.started, taken),
-                    ..RecordedContainer::of(c, owner(c), units)
+                    unit_creates_new: nameless.contains_key(&(c.engine, c.name.clone())),
+                    in_restart_loop: is_in_restart_loop(c.restarts, c.started, taken),
+                    ..RecordedContainer::from_container(c, owner(c), units)
                 })
                 .collect(),
             stopped: Vec::new(),
-            doubts,
-            settled: false,
+            warnings,
+            refreshed: false,
             users: BTreeMap::new(),
         }
     }
@@ -201,7 +208,7 @@ impl Record {
     /// Sets the list of containers that were not running. Whether a container that belongs to a
     /// unit runs is up to that unit.
     #[must_use]
-    pub fn with_stopped(self, stopped: Vec<Stopped>) -> Self {
+    pub fn with_stopped(self, stopped: Vec<StoppedContainer>) -> Self {
         Self { stopped, ..self }
     }
 
@@ -209,8 +216,8 @@ impl Record {
     /// have stopped stay in the record, because the packages installed in the meantime may have
     /// stopped them.
     #[must_use]
-    pub fn with_news(mut self, now: Self) -> Self {
-        self = self.without_started(&now);
+    pub fn with_newly_started(mut self, now: Self) -> Self {
+        self = self.with_running_unmarked_as_stopped(&now);
         let units = now.units.into_iter();
         let new = |unit: &RecordedUnit| !self.units.iter().any(|known| known.name == unit.name);
         let new: Vec<RecordedUnit> = units.filter(new).collect();
@@ -227,19 +234,19 @@ impl Record {
             }
         }
         self.containers.sort_by(|a, b| (a.started, &a.name).cmp(&(b.started, &b.name)));
-        for (name, own) in now.users {
-            let own = match self.users.remove(&name) {
-                Some(before) => before.with_news(own),
-                None => own,
+        for (name, user_record) in now.users {
+            let user_record = match self.users.remove(&name) {
+                Some(before) => before.with_newly_started(user_record),
+                None => user_record,
             };
-            self.users.insert(name, own);
+            self.users.insert(name, user_record);
         }
         self
     }
 
     /// Removes the containers that are running in `now` from the list of stopped containers.
     #[must_use]
-    pub fn without_started(mut self, now: &Self) -> Self {
+    pub fn with_running_unmarked_as_stopped(mut self, now: &Self) -> Self {
         self.stopped.retain(|stopped| {
             !now.containers.iter().any(|c| (c.engine, &c.name) == (stopped.engine, &stopped.name))
         });
@@ -248,17 +255,21 @@ impl Record {
 
     /// Removes the units and containers whose names match one of `globs`.
     #[must_use]
-    pub fn without(mut self, globs: &[String]) -> Self {
+    pub fn without_matching(mut self, globs: &[String]) -> Self {
         self.units.retain(|u| !any_matches(globs, &u.name));
         self.containers.retain(|c| !any_matches(globs, &c.name));
         self.stopped.retain(|c| !any_matches(globs, &c.name));
-        self.users = self.users.into_iter().map(|(n, own)| (n, own.without(globs))).collect();
+        self.users = self
+            .users
+            .into_iter()
+            .map(|(n, user_record)| (n, user_record.without_matching(globs)))
+            .collect();
         self
     }
 
     /// Keeps only the records of users whose names match one of `globs`.
     #[must_use]
-    pub fn of_users(mut self, globs: &[String]) -> Self {
+    pub fn with_only_users(mut self, globs: &[String]) -> Self {
         self.users.retain(|name, _| any_matches(globs, name));
         self
     }
@@ -266,29 +277,29 @@ impl Record {
     /// Adds a user's record. Only its workloads are kept: the schema, boot id and time come from
     /// the system record, and its checks and nested users are dropped.
     #[must_use]
-    pub fn with_user(mut self, name: String, own: Self) -> Self {
-        let own = Self {
+    pub fn with_user(mut self, name: String, user_record: Self) -> Self {
+        let user_record = Self {
             schema: self.schema,
             boot_id: self.boot_id.clone(),
             taken: self.taken,
             checks: Vec::new(),
             users: BTreeMap::new(),
-            ..own
+            ..user_record
         };
-        self.users.insert(name, own);
+        self.users.insert(name, user_record);
         self
     }
 
     /// Returns the containers in `running` that were stopped before the reboot, and that their
     /// engine has started again because of their restart policy.
     #[must_use]
-    pub fn resurrected<'a>(&self, running: &'a [Container]) -> Vec<&'a Container> {
+    pub fn resurrected_containers<'a>(&self, running: &'a [Container]) -> Vec<&'a Container> {
         let stopped =
             |c: &Container| self.stopped.iter().any(|s| s.engine == c.engine && s.name == c.name);
         // An engine never revives a stopped `unless-stopped` container, so if such a container
         // runs, a user started it.
         let by_policy = |c: &Container| {
-            matches!(c.policy, Policy::Always | Policy::OnFailure) && c.unit.is_none()
+            matches!(c.policy, RestartPolicy::Always | RestartPolicy::OnFailure) && c.unit.is_none()
         };
         running.iter().filter(|c| stopped(c) && by_policy(c)).collect()
     }
@@ -304,10 +315,13 @@ impl Record {
 }
 
 /// Maps each container that a unit's start command names to that unit.
-fn owners(units: &[&Unit]) -> BTreeMap<Named, String> {
-    let runs = |unit: &&Unit| {
+fn units_by_container(units: &[&SystemdUnit]) -> BTreeMap<ContainerKey, String> {
+    let runs = |unit: &&SystemdUnit| {
         let name = unit.name.clone();
-        let named = unit.starts.iter().filter_map(|command| wrapped::runs(command));
+        let named = unit
+            .exec_start
+            .iter()
+            .filter_map(|command| engine_commands::container_named_by_command(command));
         named.map(move |named| (named, name.clone())).collect::<Vec<_>>()
     };
     units.iter().flat_map(runs).collect()
@@ -315,26 +329,26 @@ fn owners(units: &[&Unit]) -> BTreeMap<Named, String> {
 
 /// Derives each unit's restore mode from its containers. If a unit runs several containers, the
 /// strictest mode wins.
-fn wishes_by_unit(
-    containers: impl Iterator<Item = (Option<String>, Restore)>,
-) -> BTreeMap<String, Restore> {
-    let mut wishes = BTreeMap::new();
+fn restore_modes_by_unit(
+    containers: impl Iterator<Item = (Option<String>, RestoreMode)>,
+) -> BTreeMap<String, RestoreMode> {
+    let mut modes = BTreeMap::new();
     for (unit, restore_policy) in
         containers.filter_map(|(unit, restore_policy)| Some((unit?, restore_policy)))
     {
-        let strictest = wishes.entry(unit).or_insert(restore_policy);
+        let strictest = modes.entry(unit).or_insert(restore_policy);
         *strictest = (*strictest).max(restore_policy);
     }
-    wishes
+    modes
 }
 
 impl RecordedUnit {
     /// A unit without its own restore mode inherits the mode of its container. Targets default to
     /// best-effort, because the units that they pull in are recorded separately.
-    fn of(unit: &Unit, container: Option<&Restore>) -> Self {
+    fn from_unit(unit: &SystemdUnit, container: Option<&RestoreMode>) -> Self {
         let lenient = unit.kind() == "target" || unit.nofail;
-        let silent = if lenient { Restore::BestEffort } else { Restore::default() };
-        let restore = unit.restore_policy.restore.or(container.copied()).unwrap_or(silent);
+        let default_mode = if lenient { RestoreMode::BestEffort } else { RestoreMode::default() };
+        let restore = unit.restore_policy.restore.or(container.copied()).unwrap_or(default_mode);
         let (name, file) = (unit.name.clone(), unit.file.clone());
         Self {
             name,
@@ -342,20 +356,20 @@ impl RecordedUnit {
             restore,
             starter: None,
             started: unit.since,
-            restless: false,
+            in_restart_loop: false,
             mounts: None,
-            left: None,
+            skip_reason: None,
         }
     }
 }
 
 impl RecordedContainer {
     /// A container without its own restore settings inherits those of the unit that runs it.
-    fn of(now: &Container, owner: Option<String>, units: &Units) -> Self {
+    fn from_container(now: &Container, owner: Option<String>, units: &Units) -> Self {
         let unit = owner.as_ref().and_then(|name| units.get(name));
         let restore_policy = unit.map_or_else(
             || now.restore_policy.clone(),
-            |unit| now.restore_policy.or(&unit.restore_policy),
+            |unit| now.restore_policy.with_fallback(&unit.restore_policy),
         );
         Self {
             engine: now.engine,
@@ -364,19 +378,19 @@ impl RecordedContainer {
             image: now.image.clone(),
             policy: now.policy,
             unit: owner,
-            anew: false,
+            unit_creates_new: false,
             command: now.command.clone(),
             removes_itself: now.removes_itself,
-            unhealthy: now.health == Health::Unhealthy,
+            unhealthy: now.health == ContainerHealth::Unhealthy,
             started: now.started,
-            restless: false,
-            restore: restore_policy.restore(),
+            in_restart_loop: false,
+            restore: restore_policy.effective_mode(),
             health_timeout_secs: restore_policy.health_timeout.map(|limit| limit.as_secs()),
             compose: now.compose.clone(),
-            joins: now.joins.clone(),
+            shares_with: now.shares_with.clone(),
             starter: now.starter,
-            left: None,
-            lacks: now.lacks.clone(),
+            skip_reason: None,
+            missing_namespace_owner: now.missing_namespace_owner.clone(),
         }
     }
 }
@@ -391,24 +405,25 @@ impl fmt::Display for RecordedContainer {
 mod tests {
     use super::*;
     use crate::workloads::{
-        container::testing::running,
+        container::testing::running_container,
         restore_policy::{
-            Restore::{BestEffort, No, Required},
+            RestoreMode::{BestEffort, No, Required},
             RestorePolicy,
         },
-        unit::testing::{service, words},
+        unit::testing::{running_service, to_strings},
     };
 
     fn container(name: &str, second: i64) -> Container {
-        Container { started: Timestamp::from_second(second).ok(), ..running(name) }
+        Container { started: Timestamp::from_second(second).ok(), ..running_container(name) }
     }
 
     #[test]
-    fn containers_are_recorded_in_the_order_they_were_started_in() {
+    fn containers_are_recorded_in_start_order() {
         let stopped = Container { running: false, ..container("stopped", 1) };
-        let sick = Container { health: Health::Unhealthy, ..container("db", 10) };
-        let all = [container("web", 20), stopped, sick, container("proxy", 30)];
-        let record = Record::of("boot".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), &all);
+        let unhealthy = Container { health: ContainerHealth::Unhealthy, ..container("db", 10) };
+        let all = [container("web", 20), stopped, unhealthy, container("proxy", 30)];
+        let record =
+            WorkloadRecord::new("boot".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), &all);
         let names: Vec<&str> = record.containers.iter().map(|c| c.name.as_str()).collect();
         assert_eq!(names, ["db", "web", "proxy"]);
         assert!(record.containers[0].unhealthy && !record.containers[1].unhealthy);
@@ -416,27 +431,31 @@ mod tests {
     }
 
     #[test]
-    fn a_record_keeps_its_meaning_over_json() {
+    fn record_round_trips_through_json() {
         let mut units = Units::new();
-        units.insert("web.service".to_owned(), service("web.service"));
-        let record =
-            Record::of("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &[container("db", 1)]);
+        units.insert("web.service".to_owned(), running_service("web.service"));
+        let record = WorkloadRecord::new(
+            "boot".to_owned(),
+            Timestamp::UNIX_EPOCH,
+            &units,
+            &[container("db", 1)],
+        );
         let text = serde_json::to_string(&record).unwrap();
-        assert_eq!(serde_json::from_str::<Record>(&text).unwrap(), record);
+        assert_eq!(serde_json::from_str::<WorkloadRecord>(&text).unwrap(), record);
         assert_eq!(record.units[0].file, "/lib/systemd/system/web.service");
     }
 
-    fn wish(restore: Restore) -> RestorePolicy {
+    fn policy_with_mode(restore: RestoreMode) -> RestorePolicy {
         RestorePolicy { restore: Some(restore), ..RestorePolicy::default() }
     }
 
     #[test]
-    fn a_unit_and_its_container_go_by_what_either_says_and_both_by_their_own_word() {
-        let of = |unit: RestorePolicy, labels: &[RestorePolicy]| {
+    fn unit_and_container_inherit_each_others_restore_mode_unless_set() {
+        let modes = |unit: RestorePolicy, labels: &[RestorePolicy]| {
             let mut units = Units::new();
             units.insert(
                 "db.service".to_owned(),
-                Unit { restore_policy: unit, ..service("db.service") },
+                SystemdUnit { restore_policy: unit, ..running_service("db.service") },
             );
             let all: Vec<Container> = labels
                 .iter()
@@ -446,92 +465,112 @@ mod tests {
                     ..container("db", 1)
                 })
                 .collect();
-            let record = Record::of("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &all);
+            let record =
+                WorkloadRecord::new("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &all);
             (
                 record.units[0].restore,
                 record.containers.iter().map(|c| c.restore).collect::<Vec<_>>(),
             )
         };
-        let silent = RestorePolicy::default;
-        assert_eq!(of(silent(), &[silent()]), (Required, vec![Required]));
-        assert_eq!(of(silent(), &[wish(No)]), (No, vec![No]));
-        assert_eq!(of(wish(No), &[silent()]), (No, vec![No]));
-        assert_eq!(of(wish(No), &[wish(Required)]), (No, vec![Required]));
-        assert_eq!(of(silent(), &[wish(No), wish(BestEffort)]), (BestEffort, vec![No, BestEffort]));
-        assert_eq!(of(silent(), &[wish(No), silent()]), (Required, vec![No, Required]));
+        let unset = RestorePolicy::default;
+        assert_eq!(modes(unset(), &[unset()]), (Required, vec![Required]));
+        assert_eq!(modes(unset(), &[policy_with_mode(No)]), (No, vec![No]));
+        assert_eq!(modes(policy_with_mode(No), &[unset()]), (No, vec![No]));
+        assert_eq!(
+            modes(policy_with_mode(No), &[policy_with_mode(Required)]),
+            (No, vec![Required])
+        );
+        assert_eq!(
+            modes(unset(), &[policy_with_mode(No), policy_with_mode(BestEffort)]),
+            (BestEffort, vec![No, BestEffort])
+        );
+        assert_eq!(
+            modes(unset(), &[policy_with_mode(No), unset()]),
+            (Required, vec![No, Required])
+        );
     }
 
     #[test]
-    fn a_target_that_was_started_by_hand_is_started_again_and_no_node_fails_for_it() {
+    fn manually_started_target_defaults_to_best_effort() {
         let mut units = Units::new();
-        let by_hand = Unit { wanted_by: vec![], ..service("shop.target") };
-        let asks = Unit { restore_policy: wish(Required), ..by_hand.clone() };
-        for unit in [by_hand, Unit { name: "strict.target".to_owned(), ..asks }] {
+        let by_hand = SystemdUnit { wanted_by: vec![], ..running_service("shop.target") };
+        let required =
+            SystemdUnit { restore_policy: policy_with_mode(Required), ..by_hand.clone() };
+        for unit in [by_hand, SystemdUnit { name: "strict.target".to_owned(), ..required }] {
             units.insert(unit.name.clone(), unit);
         }
-        let record = Record::of("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &[]);
+        let record = WorkloadRecord::new("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &[]);
         let found: Vec<_> = record.units.iter().map(|u| (u.name.as_str(), u.restore)).collect();
         assert_eq!(found, [("shop.target", BestEffort), ("strict.target", Required)]);
     }
 
     #[test]
     fn a_container_belongs_to_the_unit_whose_command_names_it() {
-        let run = words(&["/usr/bin/docker", "run", "--rm", "--name", "db", "postgres"]);
+        let run = to_strings(&["/usr/bin/docker", "run", "--rm", "--name", "db", "postgres"]);
         let mut units = Units::new();
-        units.insert("db.service".to_owned(), Unit { starts: vec![run], ..service("db.service") });
+        units.insert(
+            "db.service".to_owned(),
+            SystemdUnit { exec_start: vec![run], ..running_service("db.service") },
+        );
         let podman = Container { engine: Engine::Podman, ..container("db", 3) };
         let all = [container("db", 1), container("other", 2), podman];
-        let record = Record::of("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &all);
+        let record = WorkloadRecord::new("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &all);
         let owners: Vec<_> = record.containers.iter().map(|c| c.unit.as_deref()).collect();
         assert_eq!(owners, [Some("db.service"), None, None]);
     }
 
     #[test]
-    fn a_record_from_before_wishes_requires_everything() {
+    fn old_record_without_restore_modes_requires_every_workload() {
         let old = r#"{"schema":1,"boot_id":"b","taken":"1970-01-01T00:00:00Z",
             "units":[{"name":"web.service","file":"/web.service"}],"failing":[],
             "containers":[{"engine":"docker","name":"db","image":"db","policy":"no","unit":null,
             "removes_itself":false,"unhealthy":false,"started":null}]}"#;
-        let record: Record = serde_json::from_str(old).unwrap();
-        assert_eq!(record.units[0].restore, Restore::Required);
-        assert_eq!(record.containers[0].restore, Restore::Required);
-        assert!(record.stopped.is_empty() && record.doubts.is_empty());
+        let record: WorkloadRecord = serde_json::from_str(old).unwrap();
+        assert_eq!(record.units[0].restore, RestoreMode::Required);
+        assert_eq!(record.containers[0].restore, RestoreMode::Required);
+        assert!(record.stopped.is_empty() && record.warnings.is_empty());
     }
 
     #[test]
-    fn what_was_stopped_and_runs_by_its_policy_is_resurrected() {
-        let stopped = |name: &str| Stopped { engine: Engine::Docker, name: name.to_owned() };
-        let record = Record::of("b".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), &[])
+    fn stopped_container_started_by_its_restart_policy_is_resurrected() {
+        let stopped =
+            |name: &str| StoppedContainer { engine: Engine::Docker, name: name.to_owned() };
+        let record = WorkloadRecord::new("b".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), &[])
             .with_stopped(["a", "b", "c", "d"].map(stopped).to_vec());
-        let always = |name| Container { policy: Policy::Always, ..container(name, 1) };
+        let always = |name| Container { policy: RestartPolicy::Always, ..container(name, 1) };
         let owned = Container { unit: Some("c.service".to_owned()), ..always("c") };
         let podman = Container { engine: Engine::Podman, ..always("a") };
-        let again = Container { policy: Policy::UnlessStopped, ..container("d", 1) };
+        let again = Container { policy: RestartPolicy::UnlessStopped, ..container("d", 1) };
         let now = [always("a"), container("b", 1), owned, always("new"), podman, again];
-        let names: Vec<&str> = record.resurrected(&now).iter().map(|c| c.name.as_str()).collect();
+        let names: Vec<&str> =
+            record.resurrected_containers(&now).iter().map(|c| c.name.as_str()).collect();
         assert_eq!(names, ["a"]);
     }
 
     #[test]
-    fn what_was_started_since_is_recorded_and_what_has_stopped_stays() {
-        let of = |units: &[&str], containers: &[Container], stopped: &[&str]| {
-            let units = units.iter().map(|name| ((*name).to_owned(), service(name))).collect();
+    fn refresh_adds_started_workloads_and_keeps_stopped_ones() {
+        let build_record = |units: &[&str], containers: &[Container], stopped: &[&str]| {
+            let units =
+                units.iter().map(|name| ((*name).to_owned(), running_service(name))).collect();
             let stopped = stopped
                 .iter()
-                .map(|name| Stopped { engine: Engine::Docker, name: (*name).to_owned() });
-            Record::of("b".to_owned(), Timestamp::UNIX_EPOCH, &units, containers)
+                .map(|name| StoppedContainer { engine: Engine::Docker, name: (*name).to_owned() });
+            WorkloadRecord::new("b".to_owned(), Timestamp::UNIX_EPOCH, &units, containers)
                 .with_stopped(stopped.collect())
         };
-        let anew = Container { id: "new".to_owned(), ..container("db", 50) };
-        let before = of(
+        let recreated = Container { id: "new".to_owned(), ..container("db", 50) };
+        let before = build_record(
             &["old.service", "web.service"],
             &[container("db", 1), container("cache", 2)],
             &["shop", "toy"],
         );
-        let now =
-            of(&["new.service", "web.service"], &[anew, container("shop", 40)], &["cache", "toy"]);
+        let now = build_record(
+            &["new.service", "web.service"],
+            &[recreated, container("shop", 40)],
+            &["cache", "toy"],
+        );
         let record = before.clone().with_user("alice".to_owned(), before.clone());
-        let record = record.with_news(now.clone().with_user("alice".to_owned(), now));
+        let record = record.with_newly_started(now.clone().with_user("alice".to_owned(), now));
         for record in [&record, &record.users["alice"]] {
             let mut units: Vec<&str> = record.units.iter().map(|u| u.name.as_str()).collect();
             units.sort_unstable();
@@ -545,13 +584,13 @@ mod tests {
     }
 
     #[test]
-    fn ignored_names_leave_the_record() {
+    fn ignored_workloads_are_removed_from_the_record() {
         let mut units = Units::new();
-        units.insert("web.service".to_owned(), service("web.service"));
-        units.insert("scratch-1.service".to_owned(), service("scratch-1.service"));
+        units.insert("web.service".to_owned(), running_service("web.service"));
+        units.insert("scratch-1.service".to_owned(), running_service("scratch-1.service"));
         let all = [container("db", 1), container("scratch", 2)];
-        let record = Record::of("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &all)
-            .without(&words(&["scratch*"]));
+        let record = WorkloadRecord::new("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &all)
+            .without_matching(&to_strings(&["scratch*"]));
         assert_eq!(record.units.len(), 1);
         assert_eq!(record.containers.len(), 1);
     }

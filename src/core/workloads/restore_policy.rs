@@ -6,10 +6,10 @@ use std::{fmt::Display, time::Duration};
 use serde::{Deserialize, Serialize};
 
 /// The longest time that a container may be given to become healthy.
-pub const LONGEST_HEALTH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+pub const MAX_HEALTH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The number of characters of an invalid value that a warning quotes.
-const LONGEST_WORD: usize = 40;
+const MAX_QUOTED_CHARS: usize = 40;
 
 /// Whether lockkeeper starts a workload again after an update, and whether the node's health
 /// depends on it. The variants are ordered from least to most strict.
@@ -17,7 +17,7 @@ const LONGEST_WORD: usize = 40;
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "kebab-case")]
-pub enum Restore {
+pub enum RestoreMode {
     /// The workload is neither started nor checked.
     No,
     /// The workload is started. A failure is reported, but does not make the node unhealthy.
@@ -27,7 +27,7 @@ pub enum Restore {
     Required,
 }
 
-impl Restore {
+impl RestoreMode {
     pub const ALL: [Self; 3] = [Self::No, Self::BestEffort, Self::Required];
 
     /// Returns the value that selects this mode in container labels and unit files.
@@ -45,22 +45,22 @@ impl Restore {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestorePolicy {
     /// The configured restore mode, or `None` if it is not set.
-    pub restore: Option<Restore>,
+    pub restore: Option<RestoreMode>,
     /// How long a container may take after its start to become healthy.
     pub health_timeout: Option<Duration>,
     /// Warnings about settings that were invalid or unreadable.
-    pub doubts: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl RestorePolicy {
     /// Sets the restore mode from a label or unit file value. An invalid value counts as `required`
     /// and adds a warning.
-    pub fn take_restore(&mut self, subject: &str, key: &str, value: &str) {
-        let known = Restore::ALL.into_iter().find(|choice| choice.name() == value);
+    pub fn set_restore_mode(&mut self, subject: &str, key: &str, value: &str) {
+        let known = RestoreMode::ALL.into_iter().find(|choice| choice.name() == value);
         self.restore = Some(known.unwrap_or_default());
-        let value = shown(value);
+        let value = escape_for_message(value);
         if known.is_none() {
-            self.doubts.push(format!(
+            self.warnings.push(format!(
                 "{subject}: {key}={value} is invalid (expected no, best-effort or required): it counts as required"
             ));
         }
@@ -68,45 +68,45 @@ impl RestorePolicy {
 
     /// Sets the health timeout from `parsed`, the result of parsing `value`. An invalid or too long
     /// timeout is ignored and adds a warning.
-    pub fn take_health_timeout(
+    pub fn set_health_timeout(
         &mut self,
         subject: &str,
         key: &str,
         value: &str,
         parsed: Result<Duration, impl Display>,
     ) {
-        let value = shown(value);
+        let value = escape_for_message(value);
         match parsed {
-            Ok(limit) if limit <= LONGEST_HEALTH_TIMEOUT => self.health_timeout = Some(limit),
-            Ok(_) => self.doubts.push(format!(
+            Ok(limit) if limit <= MAX_HEALTH_TIMEOUT => self.health_timeout = Some(limit),
+            Ok(_) => self.warnings.push(format!(
                 "{subject}: {key}={value} exceeds the maximum of {} minutes: the setting is ignored",
-                LONGEST_HEALTH_TIMEOUT.as_secs() / 60
+                MAX_HEALTH_TIMEOUT.as_secs() / 60
             )),
             Err(why) => self
-                .doubts
+                .warnings
                 .push(format!("{subject}: {key}={value} {why}: the setting is ignored")),
         }
     }
 
     /// Returns these settings, with unset values taken from `other`.
     #[must_use]
-    pub fn or(&self, other: &Self) -> Self {
+    pub fn with_fallback(&self, other: &Self) -> Self {
         Self {
             restore: self.restore.or(other.restore),
             health_timeout: self.health_timeout.or(other.health_timeout),
-            doubts: self.doubts.clone(),
+            warnings: self.warnings.clone(),
         }
     }
 
     /// Returns whether a failure of the workload makes the node unhealthy.
     #[must_use]
-    pub fn judged(&self) -> bool {
-        self.restore() == Restore::Required
+    pub fn is_required(&self) -> bool {
+        self.effective_mode() == RestoreMode::Required
     }
 
     /// Returns the effective restore mode, which defaults to `Required`.
     #[must_use]
-    pub fn restore(&self) -> Restore {
+    pub fn effective_mode(&self) -> RestoreMode {
         self.restore.unwrap_or_default()
     }
 }
@@ -114,9 +114,9 @@ impl RestorePolicy {
 /// Truncates and escapes an untrusted value for use in a message. Labels can have any length and
 /// content.
 #[must_use]
-pub fn shown(word: &str) -> String {
-    let plain: String = word.chars().take(LONGEST_WORD).flat_map(char::escape_debug).collect();
-    if word.chars().nth(LONGEST_WORD).is_some() { plain + "…" } else { plain }
+pub fn escape_for_message(value: &str) -> String {
+    let plain: String = value.chars().take(MAX_QUOTED_CHARS).flat_map(char::escape_debug).collect();
+    if value.chars().nth(MAX_QUOTED_CHARS).is_some() { plain + "…" } else { plain }
 }
 
 #[cfg(test)]
@@ -124,18 +124,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_understood_counts_as_required_and_is_named() {
+    fn invalid_restore_mode_counts_as_required_with_a_warning() {
         let mut restore_policy = RestorePolicy::default();
-        assert_eq!(restore_policy.restore(), Restore::Required);
-        for choice in Restore::ALL {
-            restore_policy.take_restore("web.service", "Restore", choice.name());
-            assert_eq!(restore_policy.restore(), choice);
+        assert_eq!(restore_policy.effective_mode(), RestoreMode::Required);
+        for choice in RestoreMode::ALL {
+            restore_policy.set_restore_mode("web.service", "Restore", choice.name());
+            assert_eq!(restore_policy.effective_mode(), choice);
         }
-        assert!(restore_policy.doubts.is_empty());
-        restore_policy.take_restore("web.service", "Restore", "never");
-        assert_eq!(restore_policy.restore(), Restore::Required);
+        assert!(restore_policy.warnings.is_empty());
+        restore_policy.set_restore_mode("web.service", "Restore", "never");
+        assert_eq!(restore_policy.effective_mode(), RestoreMode::Required);
         assert_eq!(
-            restore_policy.doubts,
+            restore_policy.warnings,
             [
                 "web.service: Restore=never is invalid (expected no, best-effort or required): it counts as required"
             ]
@@ -143,15 +143,15 @@ mod tests {
     }
 
     #[test]
-    fn a_time_limit_that_is_none_or_too_long_is_not_set() {
+    fn invalid_or_too_long_health_timeout_is_ignored() {
         let mut restore_policy = RestorePolicy::default();
         let mut take =
-            |value: &str, parsed| restore_policy.take_health_timeout("db", "limit", value, parsed);
+            |value: &str, parsed| restore_policy.set_health_timeout("db", "limit", value, parsed);
         take("soon", Err("has no number".to_owned()));
         take("2h", Ok(Duration::from_secs(7200)));
         assert_eq!(restore_policy.health_timeout, None);
-        assert_eq!(restore_policy.doubts.len(), 2);
-        restore_policy.take_health_timeout(
+        assert_eq!(restore_policy.warnings.len(), 2);
+        restore_policy.set_health_timeout(
             "db",
             "limit",
             "2m",
@@ -161,27 +161,36 @@ mod tests {
     }
 
     #[test]
-    fn the_first_word_counts() {
-        let said = |restore| RestorePolicy { restore, ..RestorePolicy::default() };
-        let no = said(Some(Restore::No));
-        assert_eq!(no.or(&said(Some(Restore::Required))).restore(), Restore::No);
-        assert_eq!(said(None).or(&no).restore(), Restore::No);
-        assert_eq!(said(None).or(&said(None)).restore(), Restore::Required);
+    fn own_setting_takes_precedence_over_the_fallback() {
+        let policy = |restore| RestorePolicy { restore, ..RestorePolicy::default() };
+        let no = policy(Some(RestoreMode::No));
+        assert_eq!(
+            no.with_fallback(&policy(Some(RestoreMode::Required))).effective_mode(),
+            RestoreMode::No
+        );
+        assert_eq!(policy(None).with_fallback(&no).effective_mode(), RestoreMode::No);
+        assert_eq!(
+            policy(None).with_fallback(&policy(None)).effective_mode(),
+            RestoreMode::Required
+        );
     }
 
     #[test]
-    fn what_a_label_says_is_not_repeated_at_any_length_nor_letter_by_letter() {
+    fn label_values_are_truncated_and_escaped_in_warnings() {
         let mut restore_policy = RestorePolicy::default();
-        restore_policy.take_restore("db", "restore", &"\x1b[2J\n".repeat(100_000));
-        restore_policy.take_health_timeout(
+        restore_policy.set_restore_mode("db", "restore", &"\x1b[2J\n".repeat(100_000));
+        restore_policy.set_health_timeout(
             "db",
             "limit",
             &"9".repeat(100_000),
             Err("is odd".to_owned()),
         );
-        for doubt in &restore_policy.doubts {
-            assert!(doubt.len() < 300 && !doubt.contains(char::is_control), "{doubt:?}");
+        for warning in &restore_policy.warnings {
+            assert!(warning.len() < 300 && !warning.contains(char::is_control), "{warning:?}");
         }
-        assert_eq!((shown("näin"), shown(&"é".repeat(41))), ("näin".into(), "é".repeat(40) + "…"));
+        assert_eq!(
+            (escape_for_message("näin"), escape_for_message(&"é".repeat(41))),
+            ("näin".into(), "é".repeat(40) + "…")
+        );
     }
 }

@@ -4,13 +4,13 @@
 use jiff::Timestamp;
 
 use super::{
-    boot::Boot,
-    record::{Container, Unit, Units},
+    boot::BootGraph,
+    record::{Container, SystemdUnit, Units},
 };
 
 /// Directories under which container engines, the kernel and login sessions manage their own
 /// mounts.
-const OTHERS: [&str; 17] = [
+const MANAGED_MOUNT_DIRS: [&str; 17] = [
     "/boot",
     "/dev",
     "/proc",
@@ -32,24 +32,25 @@ const OTHERS: [&str; 17] = [
 
 /// Returns the mount point and file system type of each file system that was mounted by hand since
 /// the boot. These mounts have no unit file, so nothing mounts them again after a reboot.
-pub(crate) fn mounted_by_hand(boot: &Boot) -> impl Iterator<Item = (String, &str)> {
+pub(crate) fn find_manual_mounts(boot: &BootGraph) -> impl Iterator<Item = (String, &str)> {
     let automatic: Vec<String> =
-        boot.units.values().filter(|unit| unit.service_type == "autofs").map(place).collect();
+        boot.units.values().filter(|unit| unit.service_type == "autofs").map(mount_point).collect();
     let by_hand = boot.units.values().filter(move |unit| {
-        let place = place(unit);
-        let others = OTHERS.iter().copied().chain(automatic.iter().map(String::as_str));
+        let path = mount_point(unit);
+        let managed_dirs =
+            MANAGED_MOUNT_DIRS.iter().copied().chain(automatic.iter().map(String::as_str));
         unit.kind() == "mount"
             && unit.active == "active"
             && (unit.file.is_empty() || unit.transient)
-            && place != "/"
-            && !others.into_iter().any(|folder| is_below(&place, folder))
-            && is_later(unit.since, boot.ready)
+            && path != "/"
+            && !managed_dirs.into_iter().any(|dir| is_below(&path, dir))
+            && is_later(unit.since, boot.finished_at)
     });
-    by_hand.map(|unit| (place(unit), unit.service_type.as_str()))
+    by_hand.map(|unit| (mount_point(unit), unit.service_type.as_str()))
 }
 
 /// Returns the mount point of a mount unit, by unescaping the unit's name (systemd.unit(5)).
-fn place(unit: &Unit) -> String {
+fn mount_point(unit: &SystemdUnit) -> String {
     let name = unit.name.rsplit_once('.').map_or(unit.name.as_str(), |(name, _)| name);
     let mut path = vec![b'/'];
     let mut rest = name.as_bytes();
@@ -72,17 +73,21 @@ fn place(unit: &Unit) -> String {
     String::from_utf8_lossy(&path).into_owned()
 }
 
-fn is_below(place: &str, folder: &str) -> bool {
-    place.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+fn is_below(path: &str, dir: &str) -> bool {
+    path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Returns a warning for each possible port conflict after a reboot: an enabled service was
 /// stopped, and a container that listens on host ports was started afterwards. The boot starts
 /// both, and one may not get its port.
 #[must_use]
-pub fn ports(boot: &Boot, stopped: &Units, containers: &[Container]) -> Vec<String> {
-    let mut sentences = Vec::new();
-    for unit in stopped.values().filter(|unit| was_stopped(unit, boot)) {
+pub fn port_conflict_warnings(
+    boot: &BootGraph,
+    stopped: &Units,
+    containers: &[Container],
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for unit in stopped.values().filter(|unit| was_stopped_since_boot(unit, boot)) {
         let later = |container: &&Container| {
             container.running
                 && !container.ports.is_empty()
@@ -91,7 +96,7 @@ pub fn ports(boot: &Boot, stopped: &Units, containers: &[Container]) -> Vec<Stri
         for container in containers.iter().filter(later) {
             let Container { name, engine, ports, .. } = container;
             let ports = ports.join(", ");
-            sentences.push(format!(
+            warnings.push(format!(
                 "{} is stopped but enabled, so it starts at the next boot and may take a port from container \
                     {name} ({engine}), which was started later (ports: {ports}); if they conflict, run `systemctl \
                     disable {}`",
@@ -99,17 +104,17 @@ pub fn ports(boot: &Boot, stopped: &Units, containers: &[Container]) -> Vec<Stri
             ));
         }
     }
-    sentences
+    warnings
 }
 
 /// Returns whether the service starts at boot but was stopped after the boot finished.
-fn was_stopped(unit: &Unit, boot: &Boot) -> bool {
+fn was_stopped_since_boot(unit: &SystemdUnit, boot: &BootGraph) -> bool {
     unit.active == "inactive"
         && unit.service_type != "oneshot"
         && unit.triggered_by.is_empty()
         && unit.is_workload()
-        && boot.starts(unit)
-        && is_later(unit.since, boot.ready)
+        && boot.starts_at_boot(unit)
+        && is_later(unit.since, boot.finished_at)
 }
 
 /// Returns whether `at` is later than `than`, or `false` if either time is unknown.
@@ -120,35 +125,35 @@ fn is_later(at: Option<Timestamp>, than: Option<Timestamp>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::{container::testing::running, unit::testing::service};
+    use crate::workloads::{container::testing::running_container, unit::testing::running_service};
 
     fn at(second: i64) -> Option<Timestamp> {
         Timestamp::from_second(second).ok()
     }
 
-    fn boot(units: &[Unit]) -> Boot {
+    fn boot(units: &[SystemdUnit]) -> BootGraph {
         let units = units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect();
         let default = "multi-user.target".to_owned();
-        Boot { units, default, ready: at(100), ..Boot::default() }
+        BootGraph { units, default_target: default, finished_at: at(100), ..BootGraph::default() }
     }
 
     #[test]
-    fn a_mount_by_hand_is_told_from_those_of_others() {
-        let mount = |name: &str, kind: &str| Unit {
+    fn manual_mounts_are_distinguished_from_managed_mounts() {
+        let mount = |name: &str, kind: &str| SystemdUnit {
             file: String::new(),
             service_type: kind.to_owned(),
             since: at(200),
             wanted_by: Vec::new(),
-            ..service(name)
+            ..running_service(name)
         };
         let by_hand = mount("srv-shop\\x2ddata.mount", "nfs4");
         let boot = boot(&[
-            Unit { since: at(50), ..mount("srv-of\\x2dthe\\x2dhost.mount", "ext4") },
-            Unit {
+            SystemdUnit { since: at(50), ..mount("srv-of\\x2dthe\\x2dhost.mount", "ext4") },
+            SystemdUnit {
                 file: "/run/systemd/generator/srv.mount".to_owned(),
                 ..mount("srv.mount", "xfs")
             },
-            Unit { active: "inactive".to_owned(), ..mount("mnt.mount", "ext4") },
+            SystemdUnit { active: "inactive".to_owned(), ..mount("mnt.mount", "ext4") },
             mount("run-user-1000.mount", "tmpfs"),
             mount("var-lib-docker-overlay2-ab-merged.mount", "overlay"),
             mount("-.mount", "ext4"),
@@ -157,40 +162,43 @@ mod tests {
             mount("running.mount", "ext4"),
             by_hand,
         ]);
-        let found: Vec<_> = mounted_by_hand(&boot).collect();
+        let found: Vec<_> = find_manual_mounts(&boot).collect();
         let expected = [("/running".to_owned(), "ext4"), ("/srv/shop-data".to_owned(), "nfs4")];
         assert_eq!(found, expected);
     }
 
     #[test]
-    fn a_service_that_was_stopped_and_not_disabled_comes_back_and_may_take_a_port() {
+    fn stopped_but_enabled_service_is_reported_as_a_port_conflict() {
         let boot = boot(&[]);
-        let apache = Unit {
+        let apache = SystemdUnit {
             active: "inactive".to_owned(),
             sub: "dead".to_owned(),
             since: at(200),
-            ..service("apache2.service")
+            ..running_service("apache2.service")
         };
-        let nginx =
-            Container { ports: vec!["80".to_owned()], started: at(300), ..running("nginx") };
-        let disabled = Unit { wanted_by: Vec::new(), ..apache.clone() };
-        let ended_at_boot = Unit { since: at(50), ..apache.clone() };
-        let never_ran = Unit { since: None, ..apache.clone() };
-        let job = Unit { service_type: "oneshot".to_owned(), ..apache.clone() };
+        let nginx = Container {
+            ports: vec!["80".to_owned()],
+            started: at(300),
+            ..running_container("nginx")
+        };
+        let disabled = SystemdUnit { wanted_by: Vec::new(), ..apache.clone() };
+        let ended_at_boot = SystemdUnit { since: at(50), ..apache.clone() };
+        let never_ran = SystemdUnit { since: None, ..apache.clone() };
+        let job = SystemdUnit { service_type: "oneshot".to_owned(), ..apache.clone() };
         let before = Container { started: at(150), ..nginx.clone() };
-        let silent = Container { ports: Vec::new(), ..nginx.clone() };
-        for (unit, container, named) in [
+        let without_ports = Container { ports: Vec::new(), ..nginx.clone() };
+        for (unit, container, warns) in [
             (&apache, &nginx, true),
             (&apache, &before, false),
-            (&apache, &silent, false),
+            (&apache, &without_ports, false),
             (&disabled, &nginx, false),
             (&ended_at_boot, &nginx, false),
             (&never_ran, &nginx, false),
             (&job, &nginx, false),
         ] {
             let stopped = Units::from([(unit.name.clone(), unit.clone())]);
-            let said = ports(&boot, &stopped, std::slice::from_ref(container));
-            assert_eq!(said.len(), usize::from(named), "{unit:?} {container:?}: {said:?}");
+            let warnings = port_conflict_warnings(&boot, &stopped, std::slice::from_ref(container));
+            assert_eq!(warnings.len(), usize::from(warns), "{unit:?} {container:?}: {warnings:?}");
         }
     }
 }

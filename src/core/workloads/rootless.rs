@@ -5,126 +5,148 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    health::Awaited,
-    outlook::{Outlook, Row},
-    workload_state::Restarts,
+    health::StartingWorkload,
+    outlook::{OutlookRow, RebootOutlook},
+    workload_state::RestartCounts,
 };
-use crate::text::{Replacement, head};
+use crate::text::{Replacement, sanitized_prefix};
 
 /// The maximum number of messages that are kept from one user's list.
-const SENTENCES: usize = 20;
+const MAX_MESSAGES_PER_USER: usize = 20;
 /// The maximum length of a message from a user, in characters.
-const LETTERS: usize = 400;
+const MAX_MESSAGE_CHARS: usize = 400;
 
 /// The result of one health poll of the system's workloads, or of one user's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Judgement {
+pub struct WorkloadHealth {
     /// One message for each problem.
     pub failing: Vec<String>,
     /// How often each running workload was restarted automatically.
-    pub restarts: Restarts,
+    pub restarts: RestartCounts,
     /// Workloads whose restarts are not reported, because they are already reported as failing or
     /// are allowed to fail.
-    #[serde(rename = "known")] pub known: Vec<String>,
+    #[serde(rename = "known")]
+    pub ignored_restarts: Vec<String>,
     /// The workloads that are still starting.
     #[serde(default)]
-    pub awaited: Vec<Awaited>,
+    pub awaited: Vec<StartingWorkload>,
     /// The names of the workloads that have a problem.
     #[serde(default)]
     pub missing: Vec<String>,
 }
 
-impl Judgement {
+impl WorkloadHealth {
     /// Merges in the health of `user`'s workloads, prefixing each name and message with the user's
     /// name.
-    pub fn add(&mut self, user: &str, said: Self) {
-        self.failing.extend(sentences(user, said.failing));
-        let restarts = said.restarts.into_iter().map(|(name, count)| (named(user, &name), count));
+    pub fn merge_user(&mut self, user: &str, report: Self) {
+        self.failing.extend(sanitize_user_messages(user, report.failing));
+        let restarts =
+            report.restarts.into_iter().map(|(name, count)| (prefix_with_user(user, &name), count));
         self.restarts.extend(restarts);
-        self.known.extend(said.known.iter().map(|name| named(user, name)));
-        self.missing.extend(said.missing.iter().take(SENTENCES).map(|name| named(user, name)));
-        let awaited = said.awaited.into_iter().take(SENTENCES);
-        self.awaited.extend(awaited.map(|one| Awaited { text: named(user, &one.text), ..one }));
+        self.ignored_restarts
+            .extend(report.ignored_restarts.iter().map(|name| prefix_with_user(user, name)));
+        self.missing.extend(
+            report
+                .missing
+                .iter()
+                .take(MAX_MESSAGES_PER_USER)
+                .map(|name| prefix_with_user(user, name)),
+        );
+        let awaited = report.awaited.into_iter().take(MAX_MESSAGES_PER_USER);
+        self.awaited.extend(awaited.map(|workload| StartingWorkload {
+            text: prefix_with_user(user, &workload.text),
+            ..workload
+        }));
     }
 }
 
-impl Outlook {
+impl RebootOutlook {
     /// Merges in the reboot prediction for `user`'s workloads, and marks each entry with the user's
     /// name.
-    pub fn add(&mut self, user: &str, said: Self) {
-        self.workloads.extend(said.workloads.into_iter().map(|row| Row {
+    pub fn merge_user(&mut self, user: &str, report: Self) {
+        self.workloads.extend(report.workloads.into_iter().map(|row| OutlookRow {
             user: Some(user.to_owned()),
-            name: plain(&row.name),
-            why: plain(&row.why),
+            name: sanitize_user_text(&row.name),
+            why: sanitize_user_text(&row.why),
             ..row
         }));
-        self.failing.extend(sentences(user, said.failing));
-        self.blocking.extend(sentences(user, said.blocking));
-        self.doubts.extend(sentences(user, said.doubts));
-        self.risks.extend(sentences(user, said.risks));
+        self.failing.extend(sanitize_user_messages(user, report.failing));
+        self.blocking.extend(sanitize_user_messages(user, report.blocking));
+        self.warnings.extend(sanitize_user_messages(user, report.warnings));
+        self.risks.extend(sanitize_user_messages(user, report.risks));
     }
 }
 
 /// Prefixes each message with the user's name, limits the number and length of the messages, and
 /// replaces terminal control characters.
 #[must_use]
-pub fn sentences(user: &str, said: Vec<String>) -> Vec<String> {
-    let more = said.len().saturating_sub(SENTENCES);
-    let mut kept: Vec<String> =
-        said.into_iter().take(SENTENCES).map(|text| named(user, &text)).collect();
+pub fn sanitize_user_messages(user: &str, messages: Vec<String>) -> Vec<String> {
+    let more = messages.len().saturating_sub(MAX_MESSAGES_PER_USER);
+    let mut kept: Vec<String> = messages
+        .into_iter()
+        .take(MAX_MESSAGES_PER_USER)
+        .map(|text| prefix_with_user(user, &text))
+        .collect();
     if more > 0 {
         kept.push(format!("{user}: and {more} more"));
     }
     kept
 }
 
-fn named(user: &str, text: &str) -> String {
-    format!("{user}: {}", plain(text))
+fn prefix_with_user(user: &str, text: &str) -> String {
+    format!("{user}: {}", sanitize_user_text(text))
 }
 
 /// Truncates untrusted text from a user and replaces its line breaks and control characters with
 /// spaces.
 #[must_use]
-pub fn plain(text: &str) -> String {
-    head(text, Replacement::Space, LETTERS)
+pub fn sanitize_user_text(text: &str) -> String {
+    sanitized_prefix(text, Replacement::Space, MAX_MESSAGE_CHARS)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::workload_state::restarted;
+    use crate::workloads::workload_state::find_new_restarts;
 
     #[test]
-    fn what_a_user_says_is_named_after_the_user_and_kept_within_bounds() {
-        let endless = "x".repeat(LETTERS + 1);
-        let said = vec!["web is down\u{1b}[2J\nfine".to_owned(), endless];
-        let kept = sentences("alice", said);
+    fn user_messages_are_prefixed_sanitized_and_truncated() {
+        let endless = "x".repeat(MAX_MESSAGE_CHARS + 1);
+        let messages = vec!["web is down\u{1b}[2J\nfine".to_owned(), endless];
+        let kept = sanitize_user_messages("alice", messages);
         assert_eq!(kept[0], "alice: web is down [2J fine");
-        assert_eq!(kept[1].chars().count(), "alice: ".len() + LETTERS);
-        let flood = sentences("alice", vec!["no".to_owned(); SENTENCES + 3]);
-        assert_eq!(flood.len(), SENTENCES + 1);
-        assert_eq!(flood[SENTENCES], "alice: and 3 more");
+        assert_eq!(kept[1].chars().count(), "alice: ".len() + MAX_MESSAGE_CHARS);
+        let flood =
+            sanitize_user_messages("alice", vec!["no".to_owned(); MAX_MESSAGES_PER_USER + 3]);
+        assert_eq!(flood.len(), MAX_MESSAGES_PER_USER + 1);
+        assert_eq!(flood[MAX_MESSAGES_PER_USER], "alice: and 3 more");
     }
 
     #[test]
-    fn a_user_speaks_of_nobody_elses_workloads() {
-        let restarts = |count| Restarts::from([("web.service".to_owned(), count)]);
-        let looks = |own, of_alice, known: &[&str]| {
+    fn user_report_cannot_affect_system_workloads() {
+        let restarts = |count| RestartCounts::from([("web.service".to_owned(), count)]);
+        let poll = |of_system, of_alice, known: &[&str]| {
             let known = known.iter().map(|name| (*name).to_owned()).collect();
-            let mut all = Judgement { restarts: restarts(own), ..Judgement::default() };
-            let said = Judgement { restarts: restarts(of_alice), known, ..Judgement::default() };
-            all.add("alice", said);
+            let mut all =
+                WorkloadHealth { restarts: restarts(of_system), ..WorkloadHealth::default() };
+            let report = WorkloadHealth {
+                restarts: restarts(of_alice),
+                ignored_restarts: known,
+                ..WorkloadHealth::default()
+            };
+            all.merge_user("alice", report);
             all
         };
-        let before = looks(1, 1, &[]);
-        let news = |now: &Judgement| -> Vec<String> {
-            let restarted = restarted(&before.restarts, &now.restarts, &now.known);
+        let before = poll(1, 1, &[]);
+        let new_restarts = |now: &WorkloadHealth| -> Vec<String> {
+            let restarted =
+                find_new_restarts(&before.restarts, &now.restarts, &now.ignored_restarts);
             restarted.into_iter().map(|(_, sentence)| sentence).collect()
         };
         let text = "web.service was restarted automatically (2 times so far)";
-        assert_eq!(news(&looks(1, 2, &[])), [format!("alice: {text}")]);
-        assert!(news(&looks(1, 2, &["web.service"])).is_empty());
+        assert_eq!(new_restarts(&poll(1, 2, &[])), [format!("alice: {text}")]);
+        assert!(new_restarts(&poll(1, 2, &["web.service"])).is_empty());
         // A name that alice ignores applies only to her own workload, not to the system's.
-        assert_eq!(news(&looks(2, 1, &["web.service"])), [text]);
+        assert_eq!(new_restarts(&poll(2, 1, &["web.service"])), [text]);
     }
 }

@@ -9,12 +9,12 @@ use super::restore_policy::RestorePolicy;
 
 /// A restarted workload that stays up, or keeps starting, for this long is not considered to be in
 /// a restart loop.
-pub const FRESH: SignedDuration = SignedDuration::from_secs(60);
+pub const RESTART_LOOP_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 
 /// The current properties of a systemd unit. States are the strings that systemd reports.
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent systemd properties")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unit {
+pub struct SystemdUnit {
     /// The unit name, such as `web.service`.
     pub name: String,
     /// systemd's `LoadState`: `loaded`, `not-found`, `masked`, `bad-setting` or `error`.
@@ -38,40 +38,40 @@ pub struct Unit {
     /// The sockets, timers, paths and automounts that start this unit on demand.
     pub triggered_by: Vec<String>,
     /// The units whose stop also stops this unit: `Requires`, `Requisite`, `BindsTo` and `PartOf`.
-    pub needs: Vec<String>,
+    pub requires: Vec<String>,
     /// The path of the unit file, or of the source file for a generated unit. Empty if there is
     /// none.
     pub file: String,
     /// systemd's `UnitFileState`, such as `enabled`, `disabled` or `static` (cannot be enabled).
     pub file_state: String,
     /// The paths of the unit file and its drop-ins, in the order in which systemd reads them.
-    pub settings: Vec<String>,
+    pub config_files: Vec<String>,
     /// The restore settings from the `[X-Lockkeeper]` section of the unit's files.
     pub restore_policy: RestorePolicy,
     /// The `ExecStart=` commands, each as a list of arguments.
-    pub starts: Vec<Vec<String>>,
+    pub exec_start: Vec<Vec<String>>,
     /// The `ExecCondition=` and `ExecStartPre=` commands.
-    pub before: Vec<Vec<String>>,
+    pub exec_start_pre: Vec<Vec<String>>,
     /// The `ExecStop=` and `ExecStopPost=` commands.
-    pub ends: Vec<Vec<String>>,
+    pub exec_stop: Vec<Vec<String>>,
     /// The unit's `WorkingDirectory=`. Empty for the root directory.
-    pub directory: String,
+    pub working_directory: String,
     /// Whether systemd has a queued or running job for the unit.
-    pub busy: bool,
+    pub has_job: bool,
     /// How often systemd has restarted the unit automatically since it was started.
     pub restarts: u32,
     /// Whether the unit is a `nofail` mount, which the boot does not require.
     pub nofail: bool,
     /// Whether systemd stops the unit once no other unit needs it (`StopWhenUnneeded=`).
-    pub while_needed: bool,
+    pub stop_when_unneeded: bool,
     /// When an activating unit began to start. For any other unit, when its state last changed.
     pub since: Option<Timestamp>,
 }
 
 /// systemd units, keyed by unit name.
-pub type Units = BTreeMap<String, Unit>;
+pub type Units = BTreeMap<String, SystemdUnit>;
 
-impl Unit {
+impl SystemdUnit {
     /// Returns the unit type from the name's suffix, such as `service` or `timer`.
     #[must_use]
     pub fn kind(&self) -> &str {
@@ -80,11 +80,11 @@ impl Unit {
 
     /// Returns whether the unit is active and can be expected to run after a reboot too.
     #[must_use]
-    pub fn ought_to_run(&self) -> bool {
+    pub fn should_be_recorded(&self) -> bool {
         let kept = match self.kind() {
             "service" => {
                 let runs = self.sub == "running" || self.is_reloading();
-                (runs && self.service_type != "oneshot") || self.has_set_up()
+                (runs && self.service_type != "oneshot") || self.is_manual_remain_after_exit()
             }
             "timer" | "socket" | "path" | "mount" => true,
             // A target that no unit pulls in was started or isolated by hand, or is the default
@@ -94,16 +94,16 @@ impl Unit {
         };
         kept && (self.active == "active" || self.is_reloading())
             && !self.file.is_empty()
-            && !self.comes_and_goes()
+            && !self.is_on_demand()
             && self.is_workload()
     }
 
     /// Returns whether the service was started by hand and remains active after its command exited,
     /// like a tunnel, a firewall or a Compose project. Such services are left to systemd if the
     /// boot or a device starts them.
-    fn has_set_up(&self) -> bool {
+    fn is_manual_remain_after_exit(&self) -> bool {
         let by_hand = self.wanted_by.is_empty() && self.triggered_by.is_empty();
-        let with_device = self.needs.iter().any(|name| name.ends_with(".device"));
+        let with_device = self.requires.iter().any(|name| name.ends_with(".device"));
         self.sub == "exited" && by_hand && !with_device
     }
 
@@ -111,9 +111,9 @@ impl Unit {
     /// assumed if the unit has neither a stop command (`ExecStop=`) nor an `[Install]` section to
     /// start it at each boot.
     #[must_use]
-    pub fn is_done(&self) -> bool {
+    pub fn is_finished_one_off(&self) -> bool {
         let each_boot = !matches!(self.file_state.as_str(), "static" | "");
-        self.sub == "exited" && self.ends.is_empty() && !each_boot
+        self.sub == "exited" && self.exec_stop.is_empty() && !each_boot
     }
 
     /// Returns whether the unit is running and reloading its configuration.
@@ -124,19 +124,21 @@ impl Unit {
     /// Returns whether the unit is a required workload that has failed or is waiting for an
     /// automatic restart.
     #[must_use]
-    pub fn failing(&self) -> bool {
-        (self.active == "failed" || self.between_restarts()) && self.is_workload() && self.judged()
+    pub fn is_failing(&self) -> bool {
+        (self.active == "failed" || self.is_awaiting_restart())
+            && self.is_workload()
+            && self.is_required()
     }
 
     /// Returns whether the unit is a `oneshot` service whose command is still running.
     #[must_use]
-    pub(crate) fn is_job(&self) -> bool {
+    pub(crate) fn is_running_job(&self) -> bool {
         self.service_type == "oneshot" && self.active == "activating"
     }
 
     /// Describes the unit's state for messages, such as `db.service is activating (start)`.
     #[must_use]
-    pub fn state(&self) -> String {
+    pub fn describe_state(&self) -> String {
         format!("{} is {} ({})", self.name, self.active, self.sub)
     }
 
@@ -144,27 +146,28 @@ impl Unit {
     /// enforces its own timeout, which the service may extend. A unit that was restarted
     /// automatically only recently does not count, because it may be in a restart loop.
     #[must_use]
-    pub fn still_starting(&self, now: Option<Timestamp>) -> bool {
+    pub fn is_still_starting(&self, now: Option<Timestamp>) -> bool {
         let age = now.zip(self.since).map(|(now, since)| now.duration_since(since));
-        let again = self.restarts > 0 && age.is_none_or(|age| age < FRESH);
+        let recently_restarted =
+            self.restarts > 0 && age.is_none_or(|age| age < RESTART_LOOP_WINDOW);
         match self.active.as_str() {
-            "activating" => !self.between_restarts() && !again,
+            "activating" => !self.is_awaiting_restart() && !recently_restarted,
             "reloading" | "refreshing" => true,
-            "deactivating" => self.busy,
+            "deactivating" => self.has_job,
             _ => false,
         }
     }
 
     /// Returns whether systemd is waiting to restart the unit after a failure.
     #[must_use]
-    pub(crate) fn between_restarts(&self) -> bool {
+    pub(crate) fn is_awaiting_restart(&self) -> bool {
         self.active == "activating" && self.sub.starts_with("auto-restart")
     }
 
     /// Returns whether a failure of the unit makes the node unhealthy.
     #[must_use]
-    pub fn judged(&self) -> bool {
-        self.restore_policy.judged()
+    pub fn is_required(&self) -> bool {
+        self.restore_policy.is_required()
     }
 
     /// Returns `false` for login sessions, transient units and lockkeeper's own units, which are
@@ -172,16 +175,20 @@ impl Unit {
     /// as ordinary workloads.
     #[must_use]
     pub fn is_workload(&self) -> bool {
-        const NAMES: [&str; 3] = ["user@", "user-runtime-dir@", "lockkeeper"];
-        const FOR_OTHERS: [&str; 2] = ["lockkeeper-hub.service", "lockkeeper-balancer.service"];
-        let named = NAMES.iter().any(|n| self.name.starts_with(n));
+        const EXCLUDED_PREFIXES: [&str; 3] = ["user@", "user-runtime-dir@", "lockkeeper"];
+        const LOCKKEEPER_WORKLOADS: [&str; 2] =
+            ["lockkeeper-hub.service", "lockkeeper-balancer.service"];
+        let excluded = EXCLUDED_PREFIXES.iter().any(|n| self.name.starts_with(n));
         let session = self.name.starts_with("session-") && self.kind() == "scope";
-        !self.transient && !session && (!named || FOR_OTHERS.contains(&self.name.as_str()))
+        !self.transient
+            && !session
+            && (!excluded || LOCKKEEPER_WORKLOADS.contains(&self.name.as_str()))
     }
 
     /// Returns whether the unit is started on demand and stops when it is no longer needed.
-    fn comes_and_goes(&self) -> bool {
-        const NAMES: [&str; 4] = ["getty@", "serial-getty@", "container-getty@", "console-getty."];
+    fn is_on_demand(&self) -> bool {
+        const GETTY_PREFIXES: [&str; 4] =
+            ["getty@", "serial-getty@", "container-getty@", "console-getty."];
         let pulled = !self.wanted_by.is_empty();
         let on_demand = !self.triggered_by.is_empty() || !self.bus_name.is_empty();
         let by_device = pulled && self.wanted_by.iter().all(|w| w.ends_with(".device"));
@@ -189,7 +196,7 @@ impl Unit {
             && self.kind() == "service"
             && !self.name.starts_with("systemd-nspawn@")
             && (!pulled || !self.bus_name.is_empty());
-        NAMES.iter().any(|n| self.name.starts_with(n))
+        GETTY_PREFIXES.iter().any(|n| self.name.starts_with(n))
             || (on_demand && !pulled)
             || by_device
             || internal
@@ -199,10 +206,10 @@ impl Unit {
 /// Unit fixtures for tests.
 #[cfg(test)]
 pub(crate) mod testing {
-    use super::Unit;
+    use super::SystemdUnit;
 
-    pub fn service(name: &str) -> Unit {
-        Unit {
+    pub fn running_service(name: &str) -> SystemdUnit {
+        SystemdUnit {
             name: name.to_owned(),
             load: "loaded".to_owned(),
             active: "active".to_owned(),
@@ -211,11 +218,11 @@ pub(crate) mod testing {
             service_type: "simple".to_owned(),
             wanted_by: vec!["multi-user.target".to_owned()],
             file: format!("/lib/systemd/system/{name}"),
-            ..Unit::default()
+            ..SystemdUnit::default()
         }
     }
 
-    pub fn words(list: &[&str]) -> Vec<String> {
+    pub fn to_strings(list: &[&str]) -> Vec<String> {
         list.iter().map(|w| (*w).to_owned()).collect()
     }
 }
@@ -223,92 +230,135 @@ pub(crate) mod testing {
 #[cfg(test)]
 mod tests {
     use super::{
-        testing::{service, words},
+        testing::{running_service, to_strings},
         *,
     };
 
     #[test]
-    fn what_ought_to_run_again_is_told_from_what_comes_and_goes() {
-        let by_hand = Unit { wanted_by: vec![], ..service("by-hand.service") };
-        let tunnel = Unit {
+    fn long_running_units_are_recorded_but_on_demand_units_are_not() {
+        let by_hand = SystemdUnit { wanted_by: vec![], ..running_service("by-hand.service") };
+        let tunnel = SystemdUnit {
             sub: "exited".to_owned(),
             service_type: "oneshot".to_owned(),
             ..by_hand.clone()
         };
-        let cases: Vec<(bool, Unit)> = vec![
-            (true, service("web.service")),
+        let cases: Vec<(bool, SystemdUnit)> = vec![
+            (true, running_service("web.service")),
             (true, by_hand.clone()),
-            (true, service("systemd-networkd.service")),
-            (true, Unit { wanted_by: vec![], ..service("systemd-nspawn@db.service") }),
-            (true, Unit { triggered_by: words(&["docker.socket"]), ..service("docker.service") }),
-            (true, Unit { bus_name: "org.example".to_owned(), ..service("broker.service") }),
-            (true, Unit { sub: "waiting".to_owned(), ..service("tidy.timer") }),
-            (true, Unit { sub: "listening".to_owned(), ..service("web.socket") }),
-            (true, Unit { sub: "mounted".to_owned(), ..service("srv.mount") }),
-            (true, Unit { wanted_by: vec![], ..service("shop.target") }),
-            (false, service("network-online.target")),
-            (
-                false,
-                Unit { file: String::new(), sub: "mounted".to_owned(), ..service("run-x.mount") },
-            ),
-            (false, Unit { triggered_by: words(&["web.socket"]), ..by_hand.clone() }),
-            (false, Unit { bus_name: "org.example".to_owned(), ..by_hand.clone() }),
-            (
-                false,
-                Unit {
-                    bus_name: "org.x.hostname1".to_owned(),
-                    ..service("systemd-hostnamed.service")
-                },
-            ),
-            (false, Unit { wanted_by: vec![], ..service("systemd-ask-password-wall.service") }),
-            (false, Unit { wanted_by: words(&["dev-bus-usb.device"]), ..service("usb.service") }),
-            (false, Unit { service_type: "oneshot".to_owned(), ..service("job.service") }),
-            (false, Unit { sub: "exited".to_owned(), ..service("old.service") }),
-            (true, tunnel.clone()),
-            (false, Unit { needs: words(&["sys-subsystem-net-devices-eth0.device"]), ..tunnel }),
-            (
-                false,
-                Unit {
-                    active: "reloading".to_owned(),
-                    sub: "reload".to_owned(),
-                    ..service("multi-user.target")
-                },
-            ),
-            (false, Unit { transient: true, ..service("run-u7.service") }),
-            (false, service("getty@tty1.service")),
-            (false, service("user@1000.service")),
-            (false, service("session-3.scope")),
-            (true, service("session-cache.service")),
-            (true, service("lockkeeper-hub.service")),
-            (true, service("lockkeeper-balancer.service")),
+            (true, running_service("systemd-networkd.service")),
             (
                 true,
-                Unit {
-                    active: "reloading".to_owned(),
-                    sub: "reload".to_owned(),
-                    ..service("nginx.service")
+                SystemdUnit { wanted_by: vec![], ..running_service("systemd-nspawn@db.service") },
+            ),
+            (
+                true,
+                SystemdUnit {
+                    triggered_by: to_strings(&["docker.socket"]),
+                    ..running_service("docker.service")
                 },
             ),
-            (false, service("lockkeeper-boot-complete.service")),
-            (false, service("lockkeeperd.service")),
-            (false, service("lockkeeper-apply-0123456789ab.service")),
+            (
+                true,
+                SystemdUnit {
+                    bus_name: "org.example".to_owned(),
+                    ..running_service("broker.service")
+                },
+            ),
+            (true, SystemdUnit { sub: "waiting".to_owned(), ..running_service("tidy.timer") }),
+            (true, SystemdUnit { sub: "listening".to_owned(), ..running_service("web.socket") }),
+            (true, SystemdUnit { sub: "mounted".to_owned(), ..running_service("srv.mount") }),
+            (true, SystemdUnit { wanted_by: vec![], ..running_service("shop.target") }),
+            (false, running_service("network-online.target")),
             (
                 false,
-                Unit {
+                SystemdUnit {
+                    file: String::new(),
+                    sub: "mounted".to_owned(),
+                    ..running_service("run-x.mount")
+                },
+            ),
+            (false, SystemdUnit { triggered_by: to_strings(&["web.socket"]), ..by_hand.clone() }),
+            (false, SystemdUnit { bus_name: "org.example".to_owned(), ..by_hand.clone() }),
+            (
+                false,
+                SystemdUnit {
+                    bus_name: "org.x.hostname1".to_owned(),
+                    ..running_service("systemd-hostnamed.service")
+                },
+            ),
+            (
+                false,
+                SystemdUnit {
+                    wanted_by: vec![],
+                    ..running_service("systemd-ask-password-wall.service")
+                },
+            ),
+            (
+                false,
+                SystemdUnit {
+                    wanted_by: to_strings(&["dev-bus-usb.device"]),
+                    ..running_service("usb.service")
+                },
+            ),
+            (
+                false,
+                SystemdUnit {
+                    service_type: "oneshot".to_owned(),
+                    ..running_service("job.service")
+                },
+            ),
+            (false, SystemdUnit { sub: "exited".to_owned(), ..running_service("old.service") }),
+            (true, tunnel.clone()),
+            (
+                false,
+                SystemdUnit {
+                    requires: to_strings(&["sys-subsystem-net-devices-eth0.device"]),
+                    ..tunnel
+                },
+            ),
+            (
+                false,
+                SystemdUnit {
+                    active: "reloading".to_owned(),
+                    sub: "reload".to_owned(),
+                    ..running_service("multi-user.target")
+                },
+            ),
+            (false, SystemdUnit { transient: true, ..running_service("run-u7.service") }),
+            (false, running_service("getty@tty1.service")),
+            (false, running_service("user@1000.service")),
+            (false, running_service("session-3.scope")),
+            (true, running_service("session-cache.service")),
+            (true, running_service("lockkeeper-hub.service")),
+            (true, running_service("lockkeeper-balancer.service")),
+            (
+                true,
+                SystemdUnit {
+                    active: "reloading".to_owned(),
+                    sub: "reload".to_owned(),
+                    ..running_service("nginx.service")
+                },
+            ),
+            (false, running_service("lockkeeper-boot-complete.service")),
+            (false, running_service("lockkeeperd.service")),
+            (false, running_service("lockkeeper-apply-0123456789ab.service")),
+            (
+                false,
+                SystemdUnit {
                     active: "failed".to_owned(),
                     sub: "failed".to_owned(),
-                    ..service("bad.service")
+                    ..running_service("bad.service")
                 },
             ),
         ];
         for (expected, unit) in cases {
-            assert_eq!(unit.ought_to_run(), expected, "{unit:?}");
+            assert_eq!(unit.should_be_recorded(), expected, "{unit:?}");
         }
     }
 
     #[test]
-    fn what_may_be_done_a_second_time_is_told_by_its_unit() {
-        let stop = vec![words(&["wg-quick", "down", "wg0"])];
+    fn exited_unit_is_repeatable_with_exec_stop_or_install_section() {
+        let stop = vec![to_strings(&["wg-quick", "down", "wg0"])];
         for (state, ends, done) in [
             ("static", vec![], true),
             ("static", stop.clone(), false),
@@ -316,27 +366,37 @@ mod tests {
             ("disabled", stop, false),
         ] {
             let file_state = state.to_owned();
-            let unit = Unit { sub: "exited".to_owned(), file_state, ends, ..service("a.service") };
-            assert_eq!(unit.is_done(), done, "{unit:?}");
-            assert!(!Unit { sub: "running".to_owned(), ..unit }.is_done());
+            let unit = SystemdUnit {
+                sub: "exited".to_owned(),
+                file_state,
+                exec_stop: ends,
+                ..running_service("a.service")
+            };
+            assert_eq!(unit.is_finished_one_off(), done, "{unit:?}");
+            assert!(!SystemdUnit { sub: "running".to_owned(), ..unit }.is_finished_one_off());
         }
     }
 
     #[test]
-    fn failing_units_are_those_failed_or_caught_between_restarts() {
-        let failed =
-            Unit { active: "failed".to_owned(), sub: "failed".to_owned(), ..service("a.service") };
-        let looping = Unit {
+    fn unit_is_failing_when_failed_or_awaiting_restart() {
+        let failed = SystemdUnit {
+            active: "failed".to_owned(),
+            sub: "failed".to_owned(),
+            ..running_service("a.service")
+        };
+        let looping = SystemdUnit {
             active: "activating".to_owned(),
             sub: "auto-restart".to_owned(),
-            ..service("b.service")
+            ..running_service("b.service")
         };
-        let queued = Unit { sub: "auto-restart-queued".to_owned(), ..looping.clone() };
-        let starting = Unit { sub: "start".to_owned(), ..looping.clone() };
-        assert!(failed.failing() && looping.failing() && queued.failing());
-        assert!(!starting.failing() && !service("c.service").failing());
-        assert!(!Unit { transient: true, ..failed.clone() }.failing());
-        assert!(!Unit { name: "lockkeeperd.service".to_owned(), ..failed.clone() }.failing());
-        assert!(!Unit { name: "user@1000.service".to_owned(), ..failed }.failing());
+        let queued = SystemdUnit { sub: "auto-restart-queued".to_owned(), ..looping.clone() };
+        let starting = SystemdUnit { sub: "start".to_owned(), ..looping.clone() };
+        assert!(failed.is_failing() && looping.is_failing() && queued.is_failing());
+        assert!(!starting.is_failing() && !running_service("c.service").is_failing());
+        assert!(!SystemdUnit { transient: true, ..failed.clone() }.is_failing());
+        assert!(
+            !SystemdUnit { name: "lockkeeperd.service".to_owned(), ..failed.clone() }.is_failing()
+        );
+        assert!(!SystemdUnit { name: "user@1000.service".to_owned(), ..failed }.is_failing());
     }
 }

@@ -3,11 +3,11 @@
 
 use jiff::Timestamp;
 
-use super::record::Record;
+use super::record::WorkloadRecord;
 
 /// A batch of workloads that are started together.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wave {
+pub enum StartWave {
     /// The names of units to start together. systemd orders them itself.
     Units(Vec<String>),
     /// The indices of containers in the workload record.
@@ -18,26 +18,30 @@ pub enum Wave {
 /// groups consecutive workloads of the same kind into waves. Workloads without a known start time
 /// come first, units before containers.
 #[must_use]
-pub fn waves(record: &Record, units: &[String], containers: &[usize]) -> Vec<Wave> {
-    enum One<'a> {
+pub fn group_into_waves(
+    record: &WorkloadRecord,
+    units: &[String],
+    containers: &[usize],
+) -> Vec<StartWave> {
+    enum WaveMember<'a> {
         Unit(&'a String),
         Container(usize),
     }
     let started = |name: &String| -> Option<Timestamp> {
         record.units.iter().find(|unit| unit.name == *name)?.started
     };
-    let units = units.iter().map(|name| (started(name), One::Unit(name)));
+    let units = units.iter().map(|name| (started(name), WaveMember::Unit(name)));
     let containers =
-        containers.iter().map(|at| (record.containers[*at].started, One::Container(*at)));
-    let mut all: Vec<(Option<Timestamp>, One<'_>)> = units.chain(containers).collect();
+        containers.iter().map(|at| (record.containers[*at].started, WaveMember::Container(*at)));
+    let mut all: Vec<(Option<Timestamp>, WaveMember<'_>)> = units.chain(containers).collect();
     all.sort_by_key(|(started, _)| *started);
     let mut waves = Vec::new();
-    for (_, one) in all {
-        match (one, waves.last_mut()) {
-            (One::Unit(name), Some(Wave::Units(names))) => names.push(name.clone()),
-            (One::Unit(name), _) => waves.push(Wave::Units(vec![name.clone()])),
-            (One::Container(at), Some(Wave::Containers(places))) => places.push(at),
-            (One::Container(at), _) => waves.push(Wave::Containers(vec![at])),
+    for (_, member) in all {
+        match (member, waves.last_mut()) {
+            (WaveMember::Unit(name), Some(StartWave::Units(names))) => names.push(name.clone()),
+            (WaveMember::Unit(name), _) => waves.push(StartWave::Units(vec![name.clone()])),
+            (WaveMember::Container(at), Some(StartWave::Containers(indices))) => indices.push(at),
+            (WaveMember::Container(at), _) => waves.push(StartWave::Containers(vec![at])),
         }
     }
     waves
@@ -47,37 +51,40 @@ pub fn waves(record: &Record, units: &[String], containers: &[usize]) -> Vec<Wav
 mod tests {
     use super::*;
     use crate::workloads::{
-        container::{Container, testing::running},
+        container::{Container, testing::running_container},
         record::Units,
-        unit::{Unit, testing::service},
+        unit::{SystemdUnit, testing::running_service},
     };
 
     #[test]
-    fn units_and_containers_are_started_in_the_order_of_before() {
+    fn units_and_containers_are_started_in_their_previous_order() {
         let at = |second: i64| Timestamp::from_second(second).ok();
-        let unit = |name: &str, second| (name.to_owned(), Unit { since: second, ..service(name) });
+        let unit = |name: &str, second| {
+            (name.to_owned(), SystemdUnit { since: second, ..running_service(name) })
+        };
         let units = Units::from([
             unit("app.service", at(30)),
             unit("old.service", at(1)),
             unit("unknown.service", None),
             unit("web.service", at(31)),
         ]);
-        let container = |name: &str, second| Container { started: at(second), ..running(name) };
+        let container =
+            |name: &str, second| Container { started: at(second), ..running_container(name) };
         let containers = [container("db", 10), container("cache", 20), container("proxy", 40)];
-        let record = Record::of(String::new(), Timestamp::UNIX_EPOCH, &units, &containers);
+        let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &units, &containers);
         let named =
             |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let all: Vec<String> = units.keys().cloned().collect();
         assert_eq!(
-            waves(&record, &all, &[0, 1, 2]),
+            group_into_waves(&record, &all, &[0, 1, 2]),
             [
-                Wave::Units(named(&["unknown.service", "old.service"])),
-                Wave::Containers(vec![0, 1]),
-                Wave::Units(named(&["app.service", "web.service"])),
-                Wave::Containers(vec![2]),
+                StartWave::Units(named(&["unknown.service", "old.service"])),
+                StartWave::Containers(vec![0, 1]),
+                StartWave::Units(named(&["app.service", "web.service"])),
+                StartWave::Containers(vec![2]),
             ]
         );
-        assert_eq!(waves(&record, &[], &[1]), [Wave::Containers(vec![1])]);
-        assert!(waves(&record, &[], &[]).is_empty());
+        assert_eq!(group_into_waves(&record, &[], &[1]), [StartWave::Containers(vec![1])]);
+        assert!(group_into_waves(&record, &[], &[]).is_empty());
     }
 }

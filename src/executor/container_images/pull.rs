@@ -3,147 +3,175 @@
 //! A pull only stores the image and notes it in the [`recreate`] journal. Each tag keeps pointing
 //! at its previous image, so that a restart or reboot does not run the new image unexpectedly.
 
-use lockkeeper_containers::{self as containers, Client};
+use lockkeeper_containers::{self as containers, EngineClient};
 use lockkeeper_core::{
-    channel::pins::Images,
+    channel::pins::ImagePinPolicy,
     container_images::{
-        name::Tag,
-        pull::{Behind, Fate, Image, Named, Owner, Pull, Report},
-        recreate::Pulled,
+        name::ImageTag,
+        pull::{
+            ContainerOwner, ImagePull, ImageUsage, OutdatedContainer, PullOutcome, PullReport,
+            RecreateDecision,
+        },
+        recreate::PulledImage,
     },
     error::chain,
     glob::any_matches,
-    workloads::record::Record,
+    workloads::record::WorkloadRecord,
 };
 use lockkeeper_host::state_file;
 use tracing::info;
 
 use super::{
-    moving::{KEPT, Moving, SCHEMA, allowed, put_back, put_back_cut_off},
-    recreate::{self, Around},
+    recreate::{self, EngineScope},
+    retag::{
+        PULLED_REPOSITORY, PendingRetag, SCHEMA, allowed_images, restore_pending_tag, restore_tag,
+    },
 };
-use crate::{context::Context, error::WorkloadError, rules::Rules, workloads::record::observe};
+use crate::{
+    context::ExecutorContext, error::WorkloadError, rules::UpdateSettings,
+    workloads::record::current_record,
+};
 
 /// Pulls each image tag that a running container uses and that matches a configured pattern. Failed
 /// pulls are listed in the report instead of returned as errors.
-pub async fn pull(context: &Context, rules: &Rules) -> Result<Report, WorkloadError> {
-    let (wanted, allowed) = (&rules.containers, allowed(context, rules)?);
-    let mut report = Report::default();
-    let clients = containers::at_work(&context.systemd).await?;
-    put_back_cut_off(context, &clients).await?;
-    let record = observe(context).await?;
-    let watched = record.clone().without(&context.ignore);
-    let names = wanted.pulled();
+pub async fn pull_images(
+    context: &ExecutorContext,
+    rules: &UpdateSettings,
+) -> Result<PullReport, WorkloadError> {
+    let (settings, allowed) = (&rules.containers, allowed_images(context, rules)?);
+    let mut report = PullReport::default();
+    let clients = containers::connect_active_engines(&context.systemd).await?;
+    restore_pending_tag(context, &clients).await?;
+    let record = current_record(context).await?;
+    let watched = record.clone().without_matching(&context.ignore);
+    let patterns = settings.pull_patterns();
     for client in &clients {
-        let all = client.named().await?;
-        let around = Around::new(context, client, &watched, &all);
+        let all = client.list_image_usage().await?;
+        let scope = EngineScope::new(context, client, &watched, &all);
         for named in &all {
             let reference = named.reference.clone();
-            let Some(tag) = Tag::of(&reference).filter(|_| any_matches(&names, &reference)) else {
+            let Some(tag) =
+                ImageTag::parse(&reference).filter(|_| any_matches(&patterns, &reference))
+            else {
                 continue;
             };
             let digest = match &allowed {
-                Images::ByTag => None,
-                Images::Only(pins) => match pins.get(&reference) {
+                ImagePinPolicy::ByTag => None,
+                ImagePinPolicy::Pinned(pins) => match pins.get(&reference) {
                     Some(digest) => Some(digest.as_str()),
                     None => continue,
                 },
             };
-            let update = any_matches(&wanted.update, &reference);
-            let which = Which { named, tag: &tag, digest };
-            let around = Some(&around).filter(|_| update);
-            let pull = match one(context, client, &record, &which, around).await {
+            let update = any_matches(&settings.update, &reference);
+            let target = PullTarget { named, tag: &tag, digest };
+            let scope = Some(&scope).filter(|_| update);
+            let pull = match pull_image(context, client, &record, &target, scope).await {
                 Ok(pull) => pull,
-                Err(error) => Pull::Not { why: chain(&error) },
+                Err(error) => PullOutcome::NotPulled { why: chain(&error) },
             };
-            report.images.push(Image { engine: client.engine(), reference, pull });
+            report.images.push(ImagePull { engine: client.engine(), reference, pull });
         }
     }
     Ok(report)
 }
 
 /// An image tag to pull, with the digest that the channel's release pins it to, if any.
-struct Which<'a> {
-    named: &'a Named,
-    tag: &'a Tag<'a>,
+struct PullTarget<'a> {
+    named: &'a ImageUsage,
+    tag: &'a ImageTag<'a>,
     digest: Option<&'a str>,
 }
 
 /// Pulls one image tag and reports which containers are outdated. `scope` is `None` unless the
 /// tag's containers are configured to be recreated.
-async fn one(
-    context: &Context,
-    client: &Client,
-    record: &Record,
-    which: &Which<'_>,
-    around: Option<&Around<'_>>,
-) -> Result<Pull, WorkloadError> {
-    let Which { named, tag, digest } = which;
-    let not = |why: &str| Ok(Pull::Not { why: why.to_owned() });
-    let Some(here) = client.image(&named.reference).await? else {
-        return not("no local image has this name any more");
+async fn pull_image(
+    context: &ExecutorContext,
+    client: &EngineClient,
+    record: &WorkloadRecord,
+    target: &PullTarget<'_>,
+    scope: Option<&EngineScope<'_>>,
+) -> Result<PullOutcome, WorkloadError> {
+    let PullTarget { named, tag, digest } = target;
+    let skipped = |why: &str| Ok(PullOutcome::NotPulled { why: why.to_owned() });
+    let Some(local) = client.inspect_image(&named.reference).await? else {
+        return skipped("no local image has this name any more");
     };
-    if !tag.is_source(&here.digests) {
-        return not("the local image did not come from a registry");
+    if !tag.is_origin_of(&local.digests) {
+        return skipped("the local image did not come from a registry");
     }
-    let (engine, stood_for) = (client.engine(), here.id);
+    let (engine, stood_for) = (client.engine(), local.id);
     let reference = named.reference.clone();
     let newest = match digest {
-        Some(digest) => by_digest(client, tag, digest).await?,
-        None => by_tag(context, client, which, &stood_for).await?,
+        Some(digest) => pull_by_digest(client, tag, digest).await?,
+        None => pull_by_tag(context, client, target, &stood_for).await?,
     };
     let (is_new, digest) = (newest != stood_for, digest.map(str::to_owned));
     let id = newest.clone();
-    recreate::note_pulled(context, Pulled { engine, reference, id, stood_for, digest })?;
+    recreate::record_pulled_image(
+        context,
+        PulledImage { engine, reference, id, previous_id: stood_for, digest },
+    )?;
     let mut containers = Vec::new();
-    let fates = match around {
-        Some(around) => recreate::fates(around, named, &newest).await?,
-        None => named.behind(&newest).into_iter().map(|name| (name, Fate::Unasked)).collect(),
+    let fates = match scope {
+        Some(scope) => recreate::predict_recreation(scope, named, &newest).await?,
+        None => named
+            .outdated_containers(&newest)
+            .into_iter()
+            .map(|name| (name, RecreateDecision::NotRequested))
+            .collect(),
     };
     for (name, fate) in fates {
         let mut recorded = record.containers.iter();
         let recorded = recorded.find(|own| own.engine == engine && own.name == name);
-        containers.push(Behind { owner: Owner::of(recorded), name, fate });
+        containers.push(OutdatedContainer {
+            owner: ContainerOwner::from_recorded(recorded),
+            name,
+            decision: fate,
+        });
     }
     if containers.is_empty() {
-        return Ok(Pull::Same);
+        return Ok(PullOutcome::Same);
     }
     if is_new {
         info!("{} ({engine}): pulled newer image {newest}", named.reference);
     }
-    Ok(Pull::Newer { id: newest, containers })
+    Ok(PullOutcome::Newer { id: newest, containers })
 }
 
 /// Pulls the registry's current image for a tag and returns its id. The local tag is pointed back
 /// at `id` afterwards.
-async fn by_tag(
-    context: &Context,
-    client: &Client,
-    which: &Which<'_>,
+async fn pull_by_tag(
+    context: &ExecutorContext,
+    client: &EngineClient,
+    target: &PullTarget<'_>,
     id: &str,
 ) -> Result<String, WorkloadError> {
-    let (reference, id) = (which.named.reference.clone(), id.to_owned());
-    let moving = Moving { schema: SCHEMA, engine: client.engine(), reference, id };
-    state_file::write(&context.images, &moving)?;
-    let pulled = client.pull(which.tag).await;
+    let (reference, id) = (target.named.reference.clone(), id.to_owned());
+    let moving = PendingRetag { schema: SCHEMA, engine: client.engine(), reference, id };
+    state_file::write(&context.retag_file, &moving)?;
+    let pulled = client.pull_image(target.tag).await;
     // Restore the tag even if the pull failed, because it may already have been repointed.
-    let newest = put_back(client, which.tag, &moving.id).await?;
-    state_file::remove(&context.images)?;
+    let newest = restore_tag(client, target.tag, &moving.id).await?;
+    state_file::remove(&context.retag_file)?;
     pulled?;
     Ok(newest)
 }
 
 /// Pulls the image digest that a release pins and returns the image id. The tag that containers use
 /// does not change.
-async fn by_digest(client: &Client, tag: &Tag<'_>, digest: &str) -> Result<String, WorkloadError> {
+async fn pull_by_digest(
+    client: &EngineClient,
+    tag: &ImageTag<'_>,
+    digest: &str,
+) -> Result<String, WorkloadError> {
     let exact = format!("{}@{digest}", tag.repository);
-    let mut found = client.image(&exact).await?;
+    let mut found = client.inspect_image(&exact).await?;
     if found.is_none() {
-        client.pull(&Tag { repository: tag.repository, tag: digest }).await?;
-        found = client.image(&exact).await?;
+        client.pull_image(&ImageTag { repository: tag.repository, tag: digest }).await?;
+        found = client.inspect_image(&exact).await?;
     }
     let id = found.ok_or_else(|| WorkloadError::NoImage { name: exact })?.id;
-    let kept = tag.kept_as();
-    client.tag(&id, &Tag { repository: KEPT, tag: &kept }).await?;
+    let kept = tag.holding_tag();
+    client.tag_image(&id, &ImageTag { repository: PULLED_REPOSITORY, tag: &kept }).await?;
     Ok(id)
 }

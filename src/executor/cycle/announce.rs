@@ -7,13 +7,16 @@ use lockkeeper_host::node;
 use lockkeeper_systemd::sessions;
 use tracing::info;
 
-use crate::{context::Context, error::WorkloadError};
+use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// Writes an update warning to the terminal of every login session.
-pub(crate) async fn announce(context: &Context, left: Duration) -> Result<(), WorkloadError> {
+pub(crate) async fn announce(
+    context: &ExecutorContext,
+    left: Duration,
+) -> Result<(), WorkloadError> {
     let sessions = context.systemd.sessions().await?;
     // The host name is only informational, so send the warning even if the name cannot be read.
-    let name = node::name().unwrap_or_else(|_| "this machine".to_owned());
+    let name = node::host_name().unwrap_or_else(|_| "this machine".to_owned());
     let left = text::duration(left, Precision::Exact);
     info!(sessions = sessions.len(), "notifying logged-in users: updates begin in {left}");
     let text = format!(
@@ -21,6 +24,6 @@ pub(crate) async fn announce(context: &Context, left: Duration) -> Result<(), Wo
          An administrator can cancel this with: sudo rebootctl cancel\r\n"
     );
     // The writes are non-blocking, so a stuck terminal cannot delay the cycle.
-    sessions::tell(&sessions, &text);
+    sessions::write_to_terminals(&sessions, &text);
     Ok(())
 }

@@ -7,7 +7,7 @@ use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::{clock, layout::Layout};
 use lockkeeper_packages::{
     PackageError, package_manager,
-    plans::{self, Outcome, Way},
+    plans::{self, Direction, TransactionOutcome},
 };
 
 /// Deletes a plan's staged packages and rollback data, unless its transaction is still in progress.
@@ -16,26 +16,30 @@ pub fn confirm(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
     if plans::is_under_way(layout, id)? {
         return Err(PackageError::Busy(id.clone()));
     }
-    if !layout.plan(id).exists() {
+    if !layout.plan_dir(id).exists() {
         return Ok(());
     }
-    package_manager::of(layout)?.clear(id)
+    package_manager::detect(layout)?.clear_stage_and_rollback(id)
 }
 
 /// Like [`confirm`], but keeps the rollback data of an installed plan in place of the previously
 /// kept rollback. `keep` is `packages.keep_rollback`.
-pub fn confirm_and_keep(layout: &Layout, id: &PlanId, keep: Duration) -> Result<(), PackageError> {
-    let result = plans::result(layout, id, Way::There)?;
-    if result.is_none() || plans::is_gone_back_from(layout, id)? {
+pub fn confirm_and_keep_rollback(
+    layout: &Layout,
+    id: &PlanId,
+    keep: Duration,
+) -> Result<(), PackageError> {
+    let result = plans::result(layout, id, Direction::Apply)?;
+    if result.is_none() || plans::has_rollback_started(layout, id)? {
         return confirm(layout, id);
     }
-    if plans::kept(layout)?.as_ref() == Some(id) {
+    if plans::plan_with_kept_rollback(layout)?.as_ref() == Some(id) {
         return Ok(());
     }
-    plans::discard_kept(layout, "a later update has succeeded")?;
-    if keep.is_zero() || result != Some(Outcome::Complete) {
+    plans::discard_kept_rollback(layout, "a later update has succeeded")?;
+    if keep.is_zero() || result != Some(TransactionOutcome::Complete) {
         return confirm(layout, id);
     }
-    package_manager::of(layout)?.clear_stage(id)?;
+    package_manager::detect(layout)?.clear_stage(id)?;
     plans::keep_rollback(layout, id, clock::wall())
 }

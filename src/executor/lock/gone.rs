@@ -8,21 +8,21 @@ use std::time::Duration;
 
 use lockkeeper_core::error::chain;
 use lockkeeper_host::node;
-use lockkeeper_systemd::scripts::{self, End, Found, Order};
+use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptExit, ScriptSpec};
 use tracing::{info, warn};
 use zbus::Connection;
 
-use crate::context::Context;
+use crate::context::ExecutorContext;
 
 /// How long each `gone.d` program may run.
-const LIMIT: Duration = Duration::from_secs(60);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The prefix of the last output line with which a `gone.d` program confirms that a machine is
 /// gone.
-const YES: &str = "gone: ";
+const GONE_PREFIX: &str = "gone: ";
 
 /// Identifies a machine that has stopped reporting.
 #[derive(Clone, Copy, Debug)]
-pub struct Missing<'a> {
+pub struct MissingMachine<'a> {
     /// The machine's node id.
     pub node: &'a str,
     /// The machine's host name.
@@ -33,10 +33,16 @@ pub struct Missing<'a> {
 
 /// Returns the explanation of the first `gone.d` program that confirms that the machine is
 /// permanently gone, or `None` if no program does.
-pub async fn ask(context: &Context, bus: &Connection, missing: Missing<'_>) -> Option<String> {
-    let Missing { node, name, instance } = missing;
-    if ![node, name, instance].into_iter().all(node::is_plain) {
-        warn!("not running gone.d programs: invalid node id {node:?}, name {name:?} or instance {instance:?}");
+pub async fn query_gone_programs(
+    context: &ExecutorContext,
+    bus: &Connection,
+    missing: MissingMachine<'_>,
+) -> Option<String> {
+    let MissingMachine { node, name, instance } = missing;
+    if ![node, name, instance].into_iter().all(node::is_shell_safe_name) {
+        warn!(
+            "not running gone.d programs: invalid node id {node:?}, name {name:?} or instance {instance:?}"
+        );
         return None;
     }
     let environment = [
@@ -44,8 +50,8 @@ pub async fn ask(context: &Context, bus: &Connection, missing: Missing<'_>) -> O
         format!("LOCKKEEPER_NAME={name}"),
         format!("LOCKKEEPER_INSTANCE={instance}"),
     ];
-    for found in scripts::find(&context.config, &scripts::folders("gone.d")) {
-        match one(bus, &found, &environment).await {
+    for found in scripts::find_scripts(&context.config_root, &scripts::search_dirs("gone.d")) {
+        match run_gone_program(bus, &found, &environment).await {
             Ok(Some(why)) => return Some(format!("{why} (gone.d/{})", found.name)),
             Ok(None) => info!("gone.d/{} did not confirm that {name} is gone", found.name),
             Err(why) => warn!("gone.d/{} {why}", found.name),
@@ -54,34 +60,34 @@ pub async fn ask(context: &Context, bus: &Connection, missing: Missing<'_>) -> O
     None
 }
 
-async fn one(
+async fn run_gone_program(
     bus: &Connection,
-    found: &Found,
+    found: &ScriptEntry,
     environment: &[String],
 ) -> Result<Option<String>, String> {
     let program = found.program.as_ref().map_err(|why| format!("was not run: {why}"))?;
-    let order = Order {
+    let order = ScriptSpec {
         unit: &format!("lockkeeper-gone-{}.service", found.name),
         description: &format!("lockkeeper: run gone.d/{}", found.name),
         program,
         arguments: &[],
         environment: &environment.iter().map(String::as_str).collect::<Vec<_>>(),
         input: &[],
-        limit: LIMIT,
+        limit: PROGRAM_TIMEOUT,
     };
     let ended = scripts::run(bus, &order).await;
     let ended = ended.map_err(|error| format!("cannot be run: {}", chain(&error)))?;
-    match ended.complaint() {
+    match ended.failure() {
         Some(complaint) => Err(complaint.to_string()),
-        None => Ok(yes(ended.end, &ended.said)),
+        None => Ok(parse_confirmation(ended.exit, &ended.output)),
     }
 }
 
 /// Returns the explanation from a `gone.d` program's output, if the program succeeded and confirmed
 /// that the machine is gone.
-fn yes(end: End, said: &str) -> Option<String> {
-    let last = said.lines().rfind(|line| !line.trim().is_empty())?;
-    let why = last.strip_prefix(YES).filter(|_| end == End::Well)?.trim();
+fn parse_confirmation(end: ScriptExit, output: &str) -> Option<String> {
+    let last = output.lines().rfind(|line| !line.trim().is_empty())?;
+    let why = last.strip_prefix(GONE_PREFIX).filter(|_| end == ScriptExit::Success)?.trim();
     (!why.is_empty()).then(|| why.to_owned())
 }
 
@@ -90,12 +96,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clear_yes_is_one() {
+    fn confirmation_needs_success_and_a_final_gone_line() {
         let why = Some("i-1 was terminated".to_owned());
-        assert_eq!(yes(End::Well, "looking\ngone: i-1 was terminated\n\n"), why);
-        for said in ["", "gone", "gone: ", "i-1 is running", "gone: i-1\ni-1 is running"] {
-            assert_eq!(yes(End::Well, said), None, "{said:?}");
+        assert_eq!(
+            parse_confirmation(ScriptExit::Success, "looking\ngone: i-1 was terminated\n\n"),
+            why
+        );
+        for output in ["", "gone", "gone: ", "i-1 is running", "gone: i-1\ni-1 is running"] {
+            assert_eq!(parse_confirmation(ScriptExit::Success, output), None, "{output:?}");
         }
-        assert_eq!(yes(End::Status(1), "gone: i-1 was terminated"), None);
+        assert_eq!(parse_confirmation(ScriptExit::Status(1), "gone: i-1 was terminated"), None);
     }
 }

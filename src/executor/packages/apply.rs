@@ -4,32 +4,34 @@
 use jiff::Timestamp;
 use lockkeeper_api::{error::Error, executor::ApplyReport};
 use lockkeeper_core::{error::chain, packages::plan::PlanId};
-use lockkeeper_host::{clock, forgets, layout::Layout};
+use lockkeeper_host::{clock, layout::Layout, volatile_root};
 use lockkeeper_images::image_plan::{self, ImagePlan};
 use lockkeeper_packages::{
-    Expected, PackageError, faulty, package_manager,
-    plans::{self, Outcome, Way},
+    ExpectedPlanState, PackageError, faulty, package_manager,
+    plans::{self, Direction, TransactionOutcome},
     snapshot,
 };
 
 use super::{
-    objection::Objection,
-    run::{Run, RunError},
+    blocker::PlanBlocker,
+    transaction::{TransactionRunError, TransactionUnit},
 };
 use crate::{
-    answer::{done, packages},
     channel,
-    context::Context,
-    rules::Rules,
+    context::ExecutorContext,
+    conversions::{or_failed, or_package_error},
+    rules::UpdateSettings,
 };
 
 /// Converts the outcome of an installation into the report for the agent.
 #[must_use]
-pub fn apply_report(outcome: Outcome) -> ApplyReport {
+pub fn apply_report(outcome: TransactionOutcome) -> ApplyReport {
     match outcome {
-        Outcome::Complete => ApplyReport::Applied,
-        Outcome::Refused { reason } => ApplyReport::Refused { reason },
-        Outcome::Failed { reason } => ApplyReport::Failed { reason, alone: false },
+        TransactionOutcome::Complete => ApplyReport::Applied,
+        TransactionOutcome::Refused { reason } => ApplyReport::Refused { reason },
+        TransactionOutcome::Failed { reason } => {
+            ApplyReport::Failed { reason, confined_to_packages: false }
+        }
     }
 }
 
@@ -39,51 +41,61 @@ pub fn apply_report(outcome: Outcome) -> ApplyReport {
 ///
 /// `choice` is the fingerprint of the current selection settings, or `None` if they are unreadable.
 /// `channel_dirs` is set if a channel is configured.
-pub fn against(
+pub fn policy_blocker(
     layout: &Layout,
     id: &PlanId,
     choice: Option<&str>,
-    follows: Option<&channel::Places>,
+    channel_dirs: Option<&channel::ChannelDirs>,
     now: Timestamp,
-) -> Result<Option<Objection>, PackageError> {
-    let result = plans::result(layout, id, Way::There)?;
-    let ended = matches!(result, Some(Outcome::Complete | Outcome::Failed { .. }));
+) -> Result<Option<PlanBlocker>, PackageError> {
+    let result = plans::result(layout, id, Direction::Apply)?;
+    let ended =
+        matches!(result, Some(TransactionOutcome::Complete | TransactionOutcome::Failed { .. }));
     if ended || plans::is_under_way(layout, id)? {
         return Ok(None);
     }
     let Some(choice) = choice else {
-        return Ok(Some(Objection::NoRules));
+        return Ok(Some(PlanBlocker::UnreadableConfig));
     };
-    if plans::choice(layout, id)?.as_deref() == Some(choice) {
-        return follows.map_or(Ok(None), |places| channel::against(places, layout, id, now));
+    if plans::selection_rules_id(layout, id)?.as_deref() == Some(choice) {
+        return channel_dirs
+            .map_or(Ok(None), |places| channel::release_blocker(places, layout, id, now));
     }
     if !plans::exists(layout, id) {
-        return Ok(Some(Objection::NotStaged(id.clone())));
+        return Ok(Some(PlanBlocker::NotStaged(id.clone())));
     }
-    Ok(Some(Objection::OtherRules(id.clone())))
+    Ok(Some(PlanBlocker::SettingsChanged(id.clone())))
 }
 
 /// Returns why a plan must not start now, if the configuration, the image slots, a volatile file
 /// system or the package manager forbids it.
-pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<Objection>, Error> {
-    let rules = Rules::read(&context.config);
-    let choice = rules.as_ref().map(|rules| rules.choice.as_str());
+pub(crate) async fn find_plan_blocker(
+    context: &ExecutorContext,
+    id: &PlanId,
+) -> Result<Option<PlanBlocker>, Error> {
+    let rules = UpdateSettings::read(&context.config_root);
+    let choice = rules.as_ref().map(|rules| rules.selection_fingerprint.as_str());
     let follows = rules.as_ref().is_some_and(|rules| rules.channel.is_some());
-    let follows = follows.then_some(&context.channel);
+    let channel_dirs = follows.then_some(&context.channel);
     let layout = &context.layout;
-    let refused = packages(against(layout, id, choice, follows, clock::wall()))?;
-    match packages(ImagePlan::of(layout, id))? {
+    let refused =
+        or_package_error(policy_blocker(layout, id, choice, channel_dirs, clock::wall()))?;
+    match or_package_error(ImagePlan::load(layout, id))? {
         _ if refused.is_some() => Ok(refused),
-        Some(image) => Ok(done(image.against())?.map(Objection::Slots)),
-        None if packages(plans::attempts(layout, id, Way::There))? > 0 => Ok(None),
+        Some(image) => Ok(or_failed(image.trial_blocker())?.map(PlanBlocker::Slots)),
+        None if or_package_error(plans::attempts(layout, id, Direction::Apply))? > 0 => Ok(None),
         None => {
-            let volatile = forgets::volatile(layout).map(Objection::Volatile);
+            let volatile = volatile_root::find_volatile_dir(layout).map(PlanBlocker::Volatile);
             // Check now, because the package manager would otherwise refuse only after the node has
             // been drained.
-            let refusal = packages(package_manager::of(layout))?.against().await;
-            match volatile.or(refusal.map(Objection::Packages)) {
+            let refusal =
+                or_package_error(package_manager::detect(layout))?.foreseeable_refusal().await;
+            match volatile.or(refusal.map(PlanBlocker::Packages)) {
                 Some(why) => Ok(Some(why)),
-                None => Ok(done(image_plan::against_packages(layout))?.map(Objection::Slots)),
+                None => {
+                    Ok(or_failed(image_plan::package_update_blocker(layout))?
+                        .map(PlanBlocker::Slots))
+                }
             }
         }
     }
@@ -91,30 +103,35 @@ pub(crate) async fn objection(context: &Context, id: &PlanId) -> Result<Option<O
 
 /// Installs a staged plan and waits for the transaction to finish. A plan that was rolled back must
 /// be staged again first.
-pub async fn apply(run: &Run<'_>) -> Result<ApplyReport, RunError> {
+pub async fn apply(run: &TransactionUnit<'_>) -> Result<ApplyReport, TransactionRunError> {
     let plan = match plans::load(run.layout, run.id) {
         Ok(plan) => plan,
-        Err(error) => return Ok(unreadable(run.layout, run.id, &error)),
+        Err(error) => return Ok(unreadable_plan_report(run.layout, run.id, &error)),
     };
-    if plans::is_gone_back_from(run.layout, run.id)? {
+    if plans::has_rollback_started(run.layout, run.id)? {
         let id = run.id.short();
         let reason = format!("plan {id} was rolled back; to try it again, stage it again");
         return Ok(ApplyReport::Refused { reason });
     }
-    let report = apply_report(run.to_its_end().await?);
+    let report = apply_report(run.run_to_completion().await?);
     let ApplyReport::Failed { reason, .. } = report else { return Ok(report) };
     // An unreadable list of faulty packages must not hide why the transaction failed. The failure
     // then halts the group.
-    let alone = packages(faulty::recall(run.layout)).is_ok_and(|faulty| faulty.is_in(&plan));
-    Ok(ApplyReport::Failed { reason, alone })
+    let alone = or_package_error(faulty::load_faulty_versions(run.layout))
+        .is_ok_and(|faulty| faulty.any_in_plan(&plan));
+    Ok(ApplyReport::Failed { reason, confined_to_packages: alone })
 }
 
 /// Returns the report for a plan whose document is unreadable: failed if its transaction may have
 /// started, otherwise refused.
-pub(crate) fn unreadable(layout: &Layout, id: &PlanId, error: &PackageError) -> ApplyReport {
+pub(crate) fn unreadable_plan_report(
+    layout: &Layout,
+    id: &PlanId,
+    error: &PackageError,
+) -> ApplyReport {
     let reason = chain(error);
     if plans::is_under_way(layout, id).unwrap_or(true) {
-        ApplyReport::Failed { reason, alone: false }
+        ApplyReport::Failed { reason, confined_to_packages: false }
     } else {
         ApplyReport::Refused { reason }
     }
@@ -125,31 +142,32 @@ pub(crate) fn unreadable(layout: &Layout, id: &PlanId, error: &PackageError) -> 
 pub async fn verify_installed(
     layout: &Layout,
     id: &PlanId,
-    expected: Expected,
+    expected: ExpectedPlanState,
 ) -> Result<Vec<String>, PackageError> {
     let plan = plans::load(layout, id)?;
-    if let Some(left) = snapshot::left_behind(layout).await? {
-        let why = "the node still runs on the root file system that was rolled back, and must reboot";
+    if let Some(left) = snapshot::rollback_awaiting_reboot(layout).await? {
+        let why =
+            "the node still runs on the root file system that was rolled back, and must reboot";
         return Ok(vec![format!("plan {left}: {why}")]);
     }
-    package_manager::of(layout)?.problems(&plan, expected).await
+    package_manager::detect(layout)?.plan_problems(&plan, expected).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::packages::run::tests::layout;
+    use crate::packages::transaction::tests::layout_with_plan_dir;
 
     #[test]
-    fn a_plan_that_cannot_be_read_is_refused_only_when_it_was_never_begun() {
-        let (_dir, layout, id) = layout();
+    fn unreadable_plan_is_refused_only_if_it_never_started() {
+        let (_dir, layout, id) = layout_with_plan_dir();
         let error = plans::load(&layout, &id).unwrap_err();
-        let refused = unreadable(&layout, &id, &error);
+        let refused = unreadable_plan_report(&layout, &id, &error);
         assert!(matches!(refused, ApplyReport::Refused { .. }), "{refused:?}");
         assert!(!plans::any_under_way(&layout).unwrap());
-        plans::count_attempts(&layout, &id, Way::There, 1).unwrap();
+        plans::set_attempts(&layout, &id, Direction::Apply, 1).unwrap();
         assert!(plans::any_under_way(&layout).unwrap());
-        let failed = unreadable(&layout, &id, &error);
+        let failed = unreadable_plan_report(&layout, &id, &error);
         assert!(matches!(failed, ApplyReport::Failed { .. }), "{failed:?}");
     }
 }

@@ -1,24 +1,24 @@
 //! The `Describe` and `Changelogs` methods: details of a staged plan for display to administrators.
 //! No decision depends on them.
 
-use lockkeeper_api::executor::{Back, Changelog, PackageDetails, PlanDetails};
+use lockkeeper_api::executor::{Changelog, PackageDetails, PackageRollback, PlanDetails};
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::layout::Layout;
 use lockkeeper_packages::{
     PackageError, package_manager, plans,
-    way_back::{Earlier, How},
+    rollback_plan::{RestoreMethod, RollbackEntry},
 };
 
 /// Returns the details of a staged plan: why each package is included and how it would be rolled
 /// back.
 pub async fn describe(layout: &Layout, id: &PlanId) -> Result<PlanDetails, PackageError> {
     let plan = plans::load(layout, id)?;
-    let manager = package_manager::of(layout)?;
-    let back = plans::way_back(layout, id)?.filter(|back| back.is_of(&plan));
+    let manager = package_manager::detect(layout)?;
+    let rollback = plans::load_rollback_plan(layout, id)?.filter(|back| back.matches_plan(&plan));
     // The rollback plan has one entry per package, in the same order as the update plan.
-    let earlier = |place: usize| back.as_ref().and_then(|back| back.packages.get(place));
+    let earlier = |index: usize| rollback.as_ref().and_then(|back| back.packages.get(index));
     let mut packages = Vec::new();
-    for (place, package) in plan.packages.iter().enumerate() {
+    for (index, package) in plan.packages.iter().enumerate() {
         let needed_by = match package.from {
             None => manager.needed_by(id, &package.name).await?,
             Some(_) => Vec::new(),
@@ -26,24 +26,31 @@ pub async fn describe(layout: &Layout, id: &PlanId) -> Result<PlanDetails, Packa
         packages.push(PackageDetails {
             name: package.name.clone(),
             arch: package.arch.clone(),
-            why: package.why().word().to_owned(),
+            why: package.inclusion_reason().name().to_owned(),
             needed_by,
-            asks_for_reboot: package.asks_for_reboot(),
-            way_back: earlier(place).map(way_back),
+            asks_for_reboot: package.likely_needs_reboot(),
+            rollback: earlier(index).map(rollback_method),
         });
     }
-    let without_way_back = back.map(|back| back.missing()).unwrap_or_default();
-    let release = plans::source(layout, id)?.map(|source| source.version);
+    let without_way_back = rollback.map(|back| back.unsaved_packages()).unwrap_or_default();
+    let release = plans::release_source(layout, id)?.map(|source| source.version);
     let old_kernels = Vec::new();
-    Ok(PlanDetails { id: id.clone(), release, slot: None, packages, without_way_back, old_kernels })
+    Ok(PlanDetails {
+        id: id.clone(),
+        release,
+        slot: None,
+        packages,
+        without_rollback: without_way_back,
+        old_kernels,
+    })
 }
 
-fn way_back(earlier: &Earlier) -> Back {
-    match &earlier.how {
-        How::Remove { .. } => Back::Remove,
-        How::Archive { .. } => Back::Archive,
-        How::Repacked { .. } => Back::Repacked,
-        How::Missing { why, .. } => Back::Missing { why: why.clone() },
+fn rollback_method(earlier: &RollbackEntry) -> PackageRollback {
+    match &earlier.method {
+        RestoreMethod::Remove { .. } => PackageRollback::Remove,
+        RestoreMethod::Archive { .. } => PackageRollback::Archive,
+        RestoreMethod::Repacked { .. } => PackageRollback::Repacked,
+        RestoreMethod::Missing { why, .. } => PackageRollback::Missing { why: why.clone() },
     }
 }
 
@@ -55,10 +62,10 @@ pub async fn changelogs(
     name: &str,
 ) -> Result<Vec<Changelog>, PackageError> {
     let plan = plans::load(layout, id)?;
-    let manager = package_manager::of(layout)?;
+    let manager = package_manager::detect(layout)?;
     let mut found = Vec::new();
     for package in plan.packages.iter().filter(|p| name.is_empty() || p.name == name) {
-        let news = manager.news(id, package).await?;
+        let news = manager.changelog(id, package).await?;
         let (text, urgency) = news.map(|news| (news.text, news.urgency)).unzip();
         found.push(Changelog {
             name: package.name.clone(),

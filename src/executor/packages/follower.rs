@@ -7,13 +7,13 @@
 use lockkeeper_core::{
     error::chain,
     packages::{
-        canary::Ripe,
-        choice::{Code, KeptBack},
+        canary::SoakedVersions,
+        choice::{KeepBackCode, KeptBack},
         plan::{PackageChange, Plan},
     },
 };
 use lockkeeper_host::layout::Layout;
-use lockkeeper_packages::{PackageError, PackageManager, Resolved, plans};
+use lockkeeper_packages::{PackageError, PackageManager, ResolvedUpdates, plans};
 use tracing::warn;
 
 /// Returns the staged plan if it has a version that `found` lacks and may still be installed.
@@ -22,24 +22,25 @@ pub(super) async fn plan_to_keep(
     manager: &dyn PackageManager,
     layout: &Layout,
     choice: &str,
-    (group, ripe): &(String, Ripe),
-    found: &Resolved,
+    (group, ripe): &(String, SoakedVersions),
+    found: &ResolvedUpdates,
 ) -> Result<Option<Plan>, PackageError> {
     let is_offered = |staged: &PackageChange| {
         found.plan.iter().flat_map(|plan| &plan.packages).any(|offered| {
-            key(offered) == key(staged) && !manager.is_newer(&staged.to, &offered.to)
+            package_key(offered) == package_key(staged)
+                && !manager.is_newer(&staged.to, &offered.to)
         })
     };
     let is_allowed = |staged: &PackageChange| {
-        ripe.objection(group, &key(staged), &staged.to).is_none()
-            && !found.kept_back.iter().any(|kept| forbids(kept, staged))
+        ripe.keep_back_reason(group, &package_key(staged), &staged.to).is_none()
+            && !found.kept_back.iter().any(|kept| forbids_staged_version(kept, staged))
     };
-    for id in plans::all(layout)? {
-        if !plans::is_staged(layout, &id) || plans::is_needed(layout, &id) {
+    for id in plans::list_package_plans(layout)? {
+        if !plans::is_staged(layout, &id) || plans::is_in_use(layout, &id) {
             continue;
         }
         let Ok(plan) = plans::load(layout, &id) else { continue };
-        if plans::choice(layout, &id)?.as_deref() != Some(choice)
+        if plans::selection_rules_id(layout, &id)?.as_deref() != Some(choice)
             || plan.packages.iter().all(is_offered)
             || !plan.packages.iter().all(is_allowed)
         {
@@ -55,24 +56,24 @@ pub(super) async fn plan_to_keep(
 }
 
 /// Returns whether the reason for keeping a package back also applies to its staged version.
-fn forbids(kept: &KeptBack, staged: &PackageChange) -> bool {
+fn forbids_staged_version(kept: &KeptBack, staged: &PackageChange) -> bool {
     (&kept.name, &kept.arch) == (&staged.name, &staged.arch)
-        && (kept.why.code.is_by_admin() || kept.why.code == Code::NewRelease)
+        && (kept.why.code.is_by_admin() || kept.why.code == KeepBackCode::NewRelease)
 }
 
 /// Returns whether a staged plan is intact and still fits the installed packages. Its rollback
 /// restores the versions installed at staging time, so those must not have changed.
 async fn is_installable(manager: &dyn PackageManager, plan: &Plan) -> Result<bool, PackageError> {
-    let installed = manager.installed().await?;
+    let installed = manager.installed_versions().await?;
     let unchanged = |staged: &PackageChange| {
-        staged.from.is_none() || installed.get(&key(staged)) == staged.from.as_ref()
+        staged.from.is_none() || installed.get(&package_key(staged)) == staged.from.as_ref()
     };
-    if !plan.packages.iter().all(unchanged) || !manager.is_good(plan).await {
+    if !plan.packages.iter().all(unchanged) || !manager.is_stage_intact(plan).await {
         return Ok(false);
     }
-    manager.prove(plan).await.map(|()| true)
+    manager.test_stage(plan).await.map(|()| true)
 }
 
-fn key(package: &PackageChange) -> String {
+fn package_key(package: &PackageChange) -> String {
     format!("{}:{}", package.name, package.arch)
 }

@@ -3,15 +3,15 @@
 
 pub mod apply;
 pub mod at_boot;
+pub mod blocker;
 pub mod check;
 pub mod denied;
 pub mod describe;
 mod follower;
-pub mod objection;
 pub mod old_kernels;
 pub mod repair;
 pub mod rollback;
-pub mod run;
 pub mod stage;
+pub mod transaction;
 pub mod undo;
 pub(crate) mod unfinished;

@@ -3,49 +3,49 @@
 
 use std::time::Duration;
 
-use lockkeeper_config::settings::OldKernels;
+use lockkeeper_config::settings::OldKernelPolicy;
 use lockkeeper_core::{error::chain, packages::plan::PlanId};
-use lockkeeper_host::{command::own_program, layout::Layout};
-use lockkeeper_images::storage::Place;
+use lockkeeper_host::{command::own_executable, layout::Layout};
+use lockkeeper_images::storage::SlotStorage;
 use lockkeeper_packages::{
-    PackageError, kernel::running_release, kernels::Kernels, package_manager, plans,
+    PackageError, kernel::running_release, kernel_history::KernelHistory, package_manager, plans,
 };
 use lockkeeper_systemd::transient;
 use zbus::Connection;
 
 use super::{
-    run::{self, RunError},
+    transaction::{self, TransactionRunError},
     unfinished,
 };
-use crate::{context::Context, rules::Rules};
+use crate::{context::ExecutorContext, rules::UpdateSettings};
 
 /// The `lockkeeper-executor` subcommand that removes old kernels.
-pub const VERB: &str = "run-old-kernels";
+pub const SUBCOMMAND: &str = "run-old-kernels";
 /// The unit that removes old kernels. Its fixed name prevents concurrent runs.
-const UNIT: &str = "lockkeeper-old-kernels.service";
+const REMOVAL_UNIT: &str = "lockkeeper-old-kernels.service";
 
 /// Records the running kernel if none is recorded yet, so that it is known as the previous kernel
 /// after the next update. Also resumes an interrupted kernel removal.
-pub(crate) async fn meet(layout: &Layout, bus: &Connection) {
-    let met = match Kernels::load(layout) {
-        Ok(None) => Kernels::first(&running_release()).store(layout),
-        Ok(Some(known)) if known.is_cut_off() => return begin(bus).await,
+pub(crate) async fn initialize_or_resume(layout: &Layout, bus: &Connection) {
+    let result = match KernelHistory::load(layout) {
+        Ok(None) => KernelHistory::new(&running_release()).store(layout),
+        Ok(Some(known)) if known.should_resume_removal() => return start_removal_unit(bus).await,
         Ok(Some(_)) => Ok(()),
         Err(error) => Err(error),
     };
-    if let Err(error) = met {
+    if let Err(error) = result {
         tracing::warn!("cannot record the running kernel: {}", chain(&error));
     }
 }
 
 /// Returns the kernel packages that will be removed once a staged plan is confirmed. Returns none
 /// if removal is disabled or the list cannot be determined.
-pub async fn after(context: &Context, id: &PlanId) -> Vec<String> {
+pub async fn removals_after_plan(context: &ExecutorContext, id: &PlanId) -> Vec<String> {
     let layout = &context.layout;
-    if !are_removed(context) {
+    if !is_removal_enabled(context) {
         return Vec::new();
     }
-    listed(layout, id).await.unwrap_or_else(|error| {
+    list_obsolete_kernels(layout, id).await.unwrap_or_else(|error| {
         tracing::warn!("cannot determine which kernels will be removed: {}", chain(&error));
         Vec::new()
     })
@@ -53,15 +53,18 @@ pub async fn after(context: &Context, id: &PlanId) -> Vec<String> {
 
 /// Returns the kernel packages that a staged plan makes obsolete, even if their removal is
 /// disabled.
-pub async fn listed(layout: &Layout, id: &PlanId) -> Result<Vec<String>, PackageError> {
-    package_manager::of(layout)?.old_kernels(&plans::load(layout, id)?).await
+pub async fn list_obsolete_kernels(
+    layout: &Layout,
+    id: &PlanId,
+) -> Result<Vec<String>, PackageError> {
+    package_manager::detect(layout)?.old_kernels(&plans::load(layout, id)?).await
 }
 
 /// Starts removing old kernels in the background after a successful cycle. Failures are only
 /// logged, because the node is healthy either way.
-pub async fn confirmed(context: &Context, bus: &Connection) {
-    match confirm(&context.layout) {
-        Ok(true) if are_removed(context) => begin(bus).await,
+pub async fn clean_up_kernels(context: &ExecutorContext, bus: &Connection) {
+    match confirm_running_kernel(&context.layout) {
+        Ok(true) if is_removal_enabled(context) => start_removal_unit(bus).await,
         Ok(_) => {}
         Err(error) => tracing::warn!("cannot remove old kernels: {}", chain(&error)),
     }
@@ -69,31 +72,36 @@ pub async fn confirmed(context: &Context, bus: &Connection) {
 
 /// Returns whether old kernels should be removed. Never true on a machine with image slots, where
 /// dpkg does not know every bootable system.
-fn are_removed(context: &Context) -> bool {
-    let rules = Rules::read(&context.config);
-    let wanted = rules.is_some_and(|rules| rules.packages.old_kernels == OldKernels::Remove);
-    wanted && Place::below(context.layout.root()).adopted().is_ok_and(|adopted| adopted.is_none())
+fn is_removal_enabled(context: &ExecutorContext) -> bool {
+    let rules = UpdateSettings::read(&context.config_root);
+    let wanted = rules.is_some_and(|rules| rules.packages.old_kernels == OldKernelPolicy::Remove);
+    wanted
+        && SlotStorage::at_root(context.layout.root())
+            .read_adoption()
+            .is_ok_and(|adopted| adopted.is_none())
 }
 
 /// Records that the node is healthy on the running kernel. Returns whether the previous kernel is
 /// known.
-pub fn confirm(layout: &Layout) -> Result<bool, PackageError> {
+pub fn confirm_running_kernel(layout: &Layout) -> Result<bool, PackageError> {
     let running = running_release();
-    let Some(known) = Kernels::load(layout)? else {
-        Kernels::first(&running).store(layout)?;
+    let Some(known) = KernelHistory::load(layout)? else {
+        KernelHistory::new(&running).store(layout)?;
         return Ok(false);
     };
-    let now = known.with(&running);
+    let now = known.with_known_good(&running);
     if now != known {
         now.store(layout)?;
     }
     Ok(true)
 }
 
-async fn begin(bus: &Connection) {
-    let begun = match own_program() {
+async fn start_removal_unit(bus: &Connection) {
+    let begun = match own_executable() {
         Ok(program) => {
-            transient::start(bus, UNIT, "Remove old kernels", &program, &[VERB]).await.map(|_| ())
+            transient::start(bus, REMOVAL_UNIT, "Remove old kernels", &program, &[SUBCOMMAND])
+                .await
+                .map(|_| ())
         }
         Err(error) => return tracing::warn!("cannot find the executor's own binary: {error}"),
     };
@@ -104,19 +112,19 @@ async fn begin(bus: &Connection) {
 
 /// The entry point of the unit that removes old kernels. Waits up to `lock_timeout` for other
 /// package managers. After a failure, the next confirmed update tries again.
-pub async fn main(layout: &Layout, lock_limit: Duration) -> Result<(), RunError> {
-    let held = run::hold_off_signals()?;
-    let removed = package_manager::of(layout)?.remove_old_kernels(lock_limit).await;
-    unfinished::note_own(layout).await;
-    drop(held);
+pub async fn main(layout: &Layout, lock_timeout: Duration) -> Result<(), TransactionRunError> {
+    let signal_guard = transaction::ignore_termination_signals()?;
+    let removed = package_manager::detect(layout)?.remove_old_kernels(lock_timeout).await;
+    unfinished::record_own_change(layout).await;
+    drop(signal_guard);
     Ok(removed?)
 }
 
 /// Finishes an interrupted kernel removal, if there is one.
-pub async fn go_on(layout: &Layout, lock_limit: Duration) -> Result<(), PackageError> {
-    match Kernels::load(layout)? {
-        Some(known) if known.is_cut_off() => {
-            package_manager::of(layout)?.remove_old_kernels(lock_limit).await
+pub async fn resume_removal(layout: &Layout, lock_timeout: Duration) -> Result<(), PackageError> {
+    match KernelHistory::load(layout)? {
+        Some(known) if known.should_resume_removal() => {
+            package_manager::detect(layout)?.remove_old_kernels(lock_timeout).await
         }
         _ => Ok(()),
     }

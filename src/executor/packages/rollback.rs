@@ -6,8 +6,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use lockkeeper_api::{
     error::Error,
-    executor::{UndoAnswer, UndoReport},
-    rollback::{Change, RollbackPreview},
+    executor::{RollbackReply, RollbackReport},
+    rollback::{RollbackChange, RollbackPreview},
 };
 use lockkeeper_core::{
     error::chain,
@@ -15,27 +15,31 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::{clock, layout::Layout};
 use lockkeeper_packages::{
-    Leftovers, PackageError, PackageManager, faulty, package_manager, plans,
+    PackageError, PackageManager, RollbackLeftovers, faulty, package_manager, plans,
 };
 
-use super::{run::Run, undo};
-use crate::{answer::packages, context::Context};
+use super::{transaction::TransactionUnit, undo};
+use crate::{context::ExecutorContext, conversions::or_package_error};
 
 /// The first lockkeeper version whose agent can resume a requested rollback. An older agent would
 /// install the plan again.
-const FIRST_VERSION: &str = "0.2.0";
+const MIN_VERSION_FOR_ROLLBACK: &str = "0.2.0";
 
 /// Deletes the kept rollback if it is older than `keep`, which is `packages.keep_rollback`.
-pub fn expire(layout: &Layout, keep: Duration, now: Timestamp) -> Result<(), PackageError> {
-    let Some(id) = plans::kept(layout)? else { return Ok(()) };
+pub fn delete_expired_rollback(
+    layout: &Layout,
+    keep: Duration,
+    now: Timestamp,
+) -> Result<(), PackageError> {
+    let Some(id) = plans::plan_with_kept_rollback(layout)? else { return Ok(()) };
     let confirmed = plans::confirmed_at(layout, &id).ok().flatten();
-    if keep.is_zero() || confirmed.is_none_or(|at| expiry(at, keep) <= now) {
-        plans::discard_kept(layout, "packages.keep_rollback has passed")?;
+    if keep.is_zero() || confirmed.is_none_or(|at| expiry_time(at, keep) <= now) {
+        plans::discard_kept_rollback(layout, "packages.keep_rollback has passed")?;
     }
     Ok(())
 }
 
-fn expiry(confirmed: Timestamp, keep: Duration) -> Timestamp {
+fn expiry_time(confirmed: Timestamp, keep: Duration) -> Timestamp {
     confirmed.checked_add(keep).unwrap_or(Timestamp::MAX)
 }
 
@@ -46,27 +50,27 @@ pub async fn preview(
     keep: Duration,
     now: Timestamp,
 ) -> Result<RollbackPreview, PackageError> {
-    let id = plans::kept(layout)?.filter(|_| !keep.is_zero());
+    let id = plans::plan_with_kept_rollback(layout)?.filter(|_| !keep.is_zero());
     let Some(id) = id else {
         let refused = Some(why_nothing_is_kept(layout, keep)?);
         return Ok(RollbackPreview { refused, ..RollbackPreview::default() });
     };
-    let (plan, manager) = (plans::load(layout, &id)?, package_manager::of(layout)?);
+    let (plan, manager) = (plans::load(layout, &id)?, package_manager::detect(layout)?);
     let confirmed = plans::confirmed_at(layout, &id)?;
-    let until = confirmed.map(|at| expiry(at, keep));
+    let until = confirmed.map(|at| expiry_time(at, keep));
     let simulated = if until.is_none_or(|until| until <= now) {
         Err("the update is older than packages.keep_rollback".to_owned())
-    } else if let Some(why) = too_old_agent(manager.as_ref(), &plan) {
+    } else if let Some(why) = agent_downgrade_blocker(manager.as_ref(), &plan) {
         Err(why)
     } else {
         manager.preview_rollback(&plan).await?.map_err(|why| why.to_string())
     };
     let refused = simulated.as_ref().err().cloned();
-    let Leftovers { packages: staying, changed_since } = simulated.unwrap_or_default();
-    let mut changes = Change::reversing(&plan);
+    let RollbackLeftovers { packages: staying, changed_since } = simulated.unwrap_or_default();
+    let mut changes = RollbackChange::for_plan(&plan);
     changes.retain(|change| !staying.contains(&change.name));
     let changes_package = |name: &&str| changes.iter().any(|change| change.name == *name);
-    let reboot_expected = plan.reboot_expected().into_iter().filter(changes_package);
+    let reboot_expected = plan.packages_needing_reboot().into_iter().filter(changes_package);
     Ok(RollbackPreview {
         reboot_expected: reboot_expected.map(str::to_owned).collect(),
         plan: Some(id),
@@ -80,7 +84,7 @@ pub async fn preview(
 }
 
 fn why_nothing_is_kept(layout: &Layout, keep: Duration) -> Result<String, PackageError> {
-    let why = if !plans::systems(layout)?.is_empty() {
+    let why = if !plans::list_image_plans(layout)?.is_empty() {
         "no package update is kept for a rollback, and this command does not roll back images: `rebootctl \
             slots` lists the systems, and `rebootctl slots leave` returns to the machine's own"
     } else if keep.is_zero() {
@@ -94,10 +98,10 @@ fn why_nothing_is_kept(layout: &Layout, keep: Duration) -> Result<String, Packag
 
 /// Returns an error message if the rollback would downgrade lockkeeper to a version that cannot
 /// finish the cycle.
-fn too_old_agent(manager: &dyn PackageManager, plan: &Plan) -> Option<String> {
+fn agent_downgrade_blocker(manager: &dyn PackageManager, plan: &Plan) -> Option<String> {
     let is_own = |package: &&PackageChange| package.name == "lockkeeper";
     let earlier = plan.packages.iter().find(is_own)?.from.as_ref()?;
-    manager.is_newer(FIRST_VERSION, earlier).then(|| {
+    manager.is_newer(MIN_VERSION_FOR_ROLLBACK, earlier).then(|| {
         format!(
             "the update included lockkeeper, whose earlier version {earlier} could not finish the rollback: \
              downgrade the other packages by hand"
@@ -107,36 +111,46 @@ fn too_old_agent(manager: &dyn PackageManager, plan: &Plan) -> Option<String> {
 
 /// Denies the plan's package versions, rolls the plan back, and waits for the transaction to
 /// finish. Idempotent.
-pub(crate) async fn roll_back(context: &Context, run: &Run<'_>) -> Result<UndoAnswer, Error> {
-    let Run { layout, id, .. } = *run;
-    let denied_before = packages(faulty::recall(layout))?;
-    let begun = packages(plans::is_gone_back_from(layout, id))?;
+pub(crate) async fn roll_back(
+    context: &ExecutorContext,
+    transaction: &TransactionUnit<'_>,
+) -> Result<RollbackReply, Error> {
+    let TransactionUnit { layout, id, .. } = *transaction;
+    let denied_before = or_package_error(faulty::load_faulty_versions(layout))?;
+    let begun = or_package_error(plans::has_rollback_started(layout, id))?;
     if !begun
-        && let Err(reason) = deny_if_possible(run).await.unwrap_or_else(|error| Err(chain(&error)))
+        && let Err(reason) =
+            check_and_deny_versions(transaction).await.unwrap_or_else(|error| Err(chain(&error)))
     {
-        return Ok(UndoReport::Impossible { reason }.into());
+        return Ok(RollbackReport::Impossible { reason }.into());
     }
-    let report = undo::undo_and_reset_units(context, run).await?;
-    if matches!(report, UndoReport::Impossible { .. }) {
-        packages(faulty::remember(layout, &denied_before))?;
+    let report = undo::roll_back_and_reset_units(context, transaction).await?;
+    if matches!(report, RollbackReport::Impossible { .. }) {
+        or_package_error(faulty::store_faulty_versions(layout, &denied_before))?;
         return Ok(report.into());
     }
-    Ok(undo::finish(context, run, report))
+    Ok(undo::finish_rollback(context, transaction, report))
 }
 
 /// Denies the plan's package versions before the rollback starts. Returns a reason instead if the
 /// rollback has become impossible, for example because packages changed during the drain.
-async fn deny_if_possible(run: &Run<'_>) -> Result<Result<(), String>, PackageError> {
-    let Run { layout, id, .. } = *run;
-    if plans::kept(layout)?.as_ref() != Some(id) {
+async fn check_and_deny_versions(
+    transaction: &TransactionUnit<'_>,
+) -> Result<Result<(), String>, PackageError> {
+    let TransactionUnit { layout, id, .. } = *transaction;
+    if plans::plan_with_kept_rollback(layout)?.as_ref() != Some(id) {
         return Ok(Err(format!("update {} is no longer kept for a rollback", id.short())));
     }
-    let (plan, manager) = (plans::load(layout, id)?, package_manager::of(layout)?);
-    if let Some(why) = too_old_agent(manager.as_ref(), &plan) {
+    let (plan, manager) = (plans::load(layout, id)?, package_manager::detect(layout)?);
+    if let Some(why) = agent_downgrade_blocker(manager.as_ref(), &plan) {
         return Ok(Err(why));
     }
     if let Err(why) = manager.preview_rollback(&plan).await? {
         return Ok(Err(why.to_string()));
     }
-    faulty::remember(layout, &faulty::recall(layout)?.with_rollback(&plan, clock::wall())).map(Ok)
+    faulty::store_faulty_versions(
+        layout,
+        &faulty::load_faulty_versions(layout)?.with_rollback(&plan, clock::wall()),
+    )
+    .map(Ok)
 }

@@ -1,4 +1,4 @@
-//! The `Unfinished` method: detects a running package manager or an interrupted installation.
+//! The `UnfinishedPackages` method: detects a running package manager or an interrupted installation.
 //! Checked before the node is drained, and again before a reboot is requested.
 
 use std::{collections::BTreeSet, path::PathBuf};
@@ -6,28 +6,28 @@ use std::{collections::BTreeSet, path::PathBuf};
 use lockkeeper_core::{
     digest::hex,
     error::chain,
-    packages::unfinished::{RebootObstacle, Unfinished},
+    packages::unfinished::{RebootObstacle, UnfinishedPackages},
     time::BootId,
 };
 use lockkeeper_host::{clock, layout::Layout, state_file};
 use lockkeeper_packages::{
-    Condition,
-    condition::{Broken, Changed},
+    PackageDbStatus,
+    db_status::{HalfInstalledPackage, PackageDbChange},
     package_manager,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{context::Context, error::WorkloadError, reboot::evidence};
+use crate::{context::ExecutorContext, error::WorkloadError, reboot::evidence};
 
 const SCHEMA: u32 = 1;
 /// For this many seconds after another program has changed packages, more changes may follow, so a
 /// reboot that only a package requests is postponed.
-const QUIET: u64 = 300;
+const QUIET_PERIOD_SECS: u64 = 300;
 
 /// The stored list of broken packages, used to tell which were already broken in an earlier boot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Memory {
+struct BrokenPackageHistory {
     schema: u32,
     /// The boot in which the packages were last inspected.
     boot: BootId,
@@ -39,104 +39,125 @@ struct Memory {
 
 /// Identifies the last package change that lockkeeper itself made.
 #[derive(Serialize, Deserialize)]
-struct Own {
+struct OwnPackageChange {
     schema: u32,
     mark: String,
 }
 
-fn memory(layout: &Layout) -> PathBuf {
-    layout.state().join("broken.json")
+fn history_file(layout: &Layout) -> PathBuf {
+    layout.state_dir().join("broken.json")
 }
 
-fn own(layout: &Layout) -> PathBuf {
-    layout.state().join("own-change.json")
+fn own_change_file(layout: &Layout) -> PathBuf {
+    layout.state_dir().join("own-change.json")
 }
 
 /// Reports running package managers, broken packages and recent package changes, and stores the
 /// list of broken packages.
-pub async fn look(context: &Context) -> Result<Unfinished, WorkloadError> {
+pub async fn inspect_package_state(
+    context: &ExecutorContext,
+) -> Result<UnfinishedPackages, WorkloadError> {
     let layout = &context.layout;
-    let condition = package_manager::condition(layout).await?;
-    if condition.at_work.is_some() {
-        return begun(context, condition).await;
+    let condition = package_manager::package_db_status(layout).await?;
+    if condition.lock_holder.is_some() {
+        return find_unfinished_work(context, condition).await;
     }
-    let changed = condition.changed.as_ref().and_then(|changed| by_others(layout, changed));
-    let installed = installed(layout).await;
-    Ok(Unfinished { changed, installed, ..begun(context, condition).await? })
+    let changed =
+        condition.changed.as_ref().and_then(|changed| secs_since_external_change(layout, changed));
+    let installed = installed_packages_hash(layout).await;
+    Ok(UnfinishedPackages { changed, installed, ..find_unfinished_work(context, condition).await? })
 }
 
 /// Returns why the state of the packages forbids any reboot now, including a manual one.
-pub(crate) async fn against_reboot(
-    context: &Context,
+pub(crate) async fn reboot_blocker(
+    context: &ExecutorContext,
 ) -> Result<Option<RebootObstacle>, WorkloadError> {
-    let condition = package_manager::condition(&context.layout).await?;
-    Ok(begun(context, condition).await?.against_reboot())
+    let condition = package_manager::package_db_status(&context.layout).await?;
+    Ok(find_unfinished_work(context, condition).await?.reboot_obstacle())
 }
 
 /// Reports a running package manager, or else the packages whose installation is incomplete.
-async fn begun(context: &Context, condition: Condition) -> Result<Unfinished, WorkloadError> {
-    if condition.at_work.is_some() {
-        return Ok(Unfinished { at_work: condition.at_work, ..Unfinished::default() });
+async fn find_unfinished_work(
+    context: &ExecutorContext,
+    condition: PackageDbStatus,
+) -> Result<UnfinishedPackages, WorkloadError> {
+    if condition.lock_holder.is_some() {
+        return Ok(UnfinishedPackages {
+            lock_holder: condition.lock_holder,
+            ..UnfinishedPackages::default()
+        });
     }
     // Broken packages do not matter if the next boot starts another system, which has its own
     // packages.
-    if evidence::leaves_packages(&context.layout).await {
-        return Ok(Unfinished::default());
+    if evidence::next_boot_switches_root(&context.layout).await {
+        return Ok(UnfinishedPackages::default());
     }
-    let (broken, outlived) = judge(context, condition).await?;
-    Ok(Unfinished { broken, outlived, ..Unfinished::default() })
+    let (broken, outlived) = classify_broken_packages(context, condition).await?;
+    Ok(UnfinishedPackages { broken, broken_before_boot: outlived, ..UnfinishedPackages::default() })
 }
 
 /// Splits the broken packages into those that block a reboot and those that the machine has already
 /// booted with.
-async fn judge(
-    context: &Context,
-    condition: Condition,
+async fn classify_broken_packages(
+    context: &ExecutorContext,
+    condition: PackageDbStatus,
 ) -> Result<(Vec<String>, Vec<String>), WorkloadError> {
-    let file = memory(&context.layout);
-    let before: Option<Memory> = state_file::read(&file, SCHEMA)?;
+    let file = history_file(&context.layout);
+    let before: Option<BrokenPackageHistory> = state_file::read(&file, SCHEMA)?;
     if condition.broken.is_empty() && !condition.interrupted && before.is_none() {
         return Ok((Vec::new(), Vec::new()));
     }
-    let now = remember(before.as_ref(), context.systemd.this_boot().await?, &condition.broken);
+    let now = updated_history(
+        before.as_ref(),
+        context.systemd.current_boot_id().await?,
+        &condition.broken,
+    );
     if before.as_ref() != Some(&now) {
         state_file::write(&file, &now)?;
     }
-    let outlived = |broken: &Broken| !broken.starts && now.outlived.contains(&broken.text);
+    let outlived =
+        |broken: &HalfInstalledPackage| !broken.affects_boot && now.outlived.contains(&broken.text);
     let (outlived, broken): (Vec<_>, Vec<_>) = condition.broken.into_iter().partition(outlived);
-    let texts = |broken: Vec<Broken>| broken.into_iter().map(|broken| broken.text);
+    let texts = |broken: Vec<HalfInstalledPackage>| broken.into_iter().map(|broken| broken.text);
     let interrupted = condition.interrupted.then(|| "dpkg was interrupted".to_owned());
     Ok((interrupted.into_iter().chain(texts(broken)).collect(), texts(outlived).collect()))
 }
 
-fn remember(before: Option<&Memory>, boot: BootId, broken: &[Broken]) -> Memory {
+fn updated_history(
+    before: Option<&BrokenPackageHistory>,
+    boot: BootId,
+    broken: &[HalfInstalledPackage],
+) -> BrokenPackageHistory {
     let broken: BTreeSet<String> = broken.iter().map(|broken| broken.text.clone()).collect();
-    let known =
-        before.map(
-            |before| {
-                if before.boot.same_kernel(&boot) { &before.outlived } else { &before.broken }
-            },
-        );
+    let known = before.map(|before| {
+        if before.boot.is_same_kernel_boot(&boot) { &before.outlived } else { &before.broken }
+    });
     let outlived = known.map_or_else(BTreeSet::new, |known| known & &broken);
-    Memory { schema: SCHEMA, boot, broken, outlived }
+    BrokenPackageHistory { schema: SCHEMA, boot, broken, outlived }
 }
 
 /// Returns the seconds since another program changed packages, if that was within the quiet period.
 /// If the clock has been changed since, the change counts as old.
-fn by_others(layout: &Layout, changed: &Changed) -> Option<u64> {
-    let ours: Option<Own> = state_file::read(&own(layout), SCHEMA).unwrap_or_default();
+fn secs_since_external_change(layout: &Layout, changed: &PackageDbChange) -> Option<u64> {
+    let ours: Option<OwnPackageChange> =
+        state_file::read(&own_change_file(layout), SCHEMA).unwrap_or_default();
     let since = clock::wall().as_second().abs_diff(changed.at);
-    (since < QUIET && ours.is_none_or(|ours| ours.mark != changed.mark)).then_some(since)
+    (since < QUIET_PERIOD_SECS && ours.is_none_or(|ours| ours.mark != changed.fingerprint))
+        .then_some(since)
 }
 
 /// Records the latest package change as lockkeeper's own, so that it does not start a quiet period.
-pub(crate) async fn note_own(layout: &Layout) {
-    let noted = match package_manager::condition(layout).await {
-        Ok(Condition { changed: Some(Changed { mark, .. }), .. }) => {
-            state_file::write(&own(layout), &Own { schema: SCHEMA, mark })
+pub(crate) async fn record_own_change(layout: &Layout) {
+    let noted = match package_manager::package_db_status(layout).await {
+        Ok(PackageDbStatus {
+            changed: Some(PackageDbChange { fingerprint: mark, .. }), ..
+        }) => {
+            state_file::write(&own_change_file(layout), &OwnPackageChange { schema: SCHEMA, mark })
         }
         Ok(_) => Ok(()),
-        Err(error) => return tracing::warn!("cannot inspect the state of the packages: {}", chain(&error)),
+        Err(error) => {
+            return tracing::warn!("cannot inspect the state of the packages: {}", chain(&error));
+        }
     };
     if let Err(error) = noted {
         tracing::warn!("cannot record the end of the transaction: {}", chain(&error));
@@ -144,8 +165,8 @@ pub(crate) async fn note_own(layout: &Layout) {
 }
 
 /// Returns a hash of all installed package versions, or `None` while a package is broken.
-async fn installed(layout: &Layout) -> Option<String> {
-    let versions = package_manager::of(layout).ok()?.installed().await.ok()?;
+async fn installed_packages_hash(layout: &Layout) -> Option<String> {
+    let versions = package_manager::detect(layout).ok()?.installed_versions().await.ok()?;
     let mut hash = Sha256::new();
     for (name, version) in versions {
         hash.update(format!("{name}={version}\n"));
@@ -157,26 +178,31 @@ async fn installed(layout: &Layout) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn broken(texts: &[&str]) -> Vec<Broken> {
-        texts.iter().map(|text| Broken { text: (*text).to_owned(), starts: false }).collect()
+    fn broken(texts: &[&str]) -> Vec<HalfInstalledPackage> {
+        texts
+            .iter()
+            .map(|text| HalfInstalledPackage { text: (*text).to_owned(), affects_boot: false })
+            .collect()
     }
 
     #[test]
-    fn only_what_was_broken_in_an_earlier_boot_has_been_outlived() {
+    fn only_packages_broken_before_the_current_boot_count_as_outlived() {
         let boot = |id: &str| BootId(id.to_owned());
-        let outlived = |memory: &Memory| memory.outlived.iter().cloned().collect::<Vec<_>>();
-        let first = remember(None, boot("a"), &broken(&["old", "kernel"]));
+        let outlived =
+            |memory: &BrokenPackageHistory| memory.outlived.iter().cloned().collect::<Vec<_>>();
+        let first = updated_history(None, boot("a"), &broken(&["old", "kernel"]));
         assert!(first.outlived.is_empty());
-        let again = remember(Some(&first), boot("a"), &broken(&["old", "kernel"]));
+        let again = updated_history(Some(&first), boot("a"), &broken(&["old", "kernel"]));
         assert!(again.outlived.is_empty());
         // A soft-reboot keeps the kernel, so it does not prove that the machine can boot.
-        let softly = remember(Some(&again), boot("a+1"), &broken(&["old", "kernel"]));
-        assert!(softly.outlived.is_empty());
-        let next = remember(Some(&softly), boot("b"), &broken(&["old", "new"]));
+        let after_soft_reboot =
+            updated_history(Some(&again), boot("a+1"), &broken(&["old", "kernel"]));
+        assert!(after_soft_reboot.outlived.is_empty());
+        let next = updated_history(Some(&after_soft_reboot), boot("b"), &broken(&["old", "new"]));
         assert_eq!(outlived(&next), ["old"]);
-        let later = remember(Some(&next), boot("b"), &broken(&["old", "new"]));
+        let later = updated_history(Some(&next), boot("b"), &broken(&["old", "new"]));
         assert_eq!(outlived(&later), ["old"]);
-        let fixed = remember(Some(&later), boot("b"), &broken(&["new"]));
+        let fixed = updated_history(Some(&later), boot("b"), &broken(&["new"]));
         assert!(fixed.outlived.is_empty());
     }
 }

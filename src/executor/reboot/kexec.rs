@@ -2,76 +2,76 @@
 //! failed to come up by kexec is not started that way again.
 
 use lockkeeper_boot::{
-    boot_loader::{self, LoaderError, Start},
+    boot_loader::{self, KernelBootSpec, LoaderError},
     kexec,
 };
 use lockkeeper_core::{
     error::chain,
-    reboot::kexec::{KexecObstacle, Note, SCHEMA, StartedBy},
+    reboot::kexec::{KexecHistory, KexecObstacle, SCHEMA, StartedBy},
     time::BootId,
 };
 use lockkeeper_host::{boot, state_file};
-use lockkeeper_systemd::login::Rebooting;
+use lockkeeper_systemd::login::LogindRebootResponse;
 use tracing::{info, warn};
 
-use crate::{context::Context, error::WorkloadError};
+use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// Loads the kexec state, updates it with the outcome of the last attempt, and returns it with the
 /// current boot id. The outcome follows from how the current kernel was started.
-fn noted(context: &Context) -> Result<(Note, BootId), WorkloadError> {
+fn refresh_kexec_state(context: &ExecutorContext) -> Result<(KexecHistory, BootId), WorkloadError> {
     let now = BootId(boot::boot_id()?);
-    let before: Note = state_file::read(&context.kexec, SCHEMA)?.unwrap_or_default();
-    let started_by = if kexec::has_started_this(&context.layout) {
+    let before: KexecHistory = state_file::read(&context.kexec_file, SCHEMA)?.unwrap_or_default();
+    let started_by = if kexec::was_booted_by_kexec(&context.layout) {
         StartedBy::Kexec
     } else {
         StartedBy::BootLoader
     };
-    let note = before.clone().seen_from(&now, started_by);
+    let note = before.clone().resolve_request(&now, started_by);
     if note != before {
-        keep(context, &note)?;
+        save_kexec_state(context, &note)?;
     }
     Ok((note, now))
 }
 
-fn keep(context: &Context, note: &Note) -> Result<(), WorkloadError> {
+fn save_kexec_state(context: &ExecutorContext, note: &KexecHistory) -> Result<(), WorkloadError> {
     if note.is_empty() {
-        state_file::remove(&context.kexec)?;
+        state_file::remove(&context.kexec_file)?;
     } else {
-        state_file::write(&context.kexec, note)?;
+        state_file::write(&context.kexec_file, note)?;
     }
     Ok(())
 }
 
 /// The reason why kexec cannot be used for the next reboot.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoKexec {
+pub(crate) enum KexecUnavailable {
     #[error(transparent)]
-    Machine(kexec::Obstacle),
+    Machine(kexec::HostKexecObstacle),
     #[error(transparent)]
     Loader(LoaderError),
     #[error("{}", chain(.0))]
-    Note(WorkloadError),
+    StateFile(WorkloadError),
     #[error(transparent)]
-    Earlier(KexecObstacle),
+    EarlierAttempt(KexecObstacle),
 }
 
 /// Returns the kernel that a kexec reboot would start, or why kexec cannot be used.
-pub fn next(context: &Context) -> Result<Start, NoKexec> {
-    if let Some(why) = kexec::obstacle(&context.layout) {
-        return Err(NoKexec::Machine(why));
+pub fn next_kernel(context: &ExecutorContext) -> Result<KernelBootSpec, KexecUnavailable> {
+    if let Some(why) = kexec::find_obstacle(&context.layout) {
+        return Err(KexecUnavailable::Machine(why));
     }
-    let next = boot_loader::next_start(&context.layout).map_err(NoKexec::Loader)?;
-    let (note, now) = noted(context).map_err(NoKexec::Note)?;
-    match note.against(&now, &next.kernel.to_string_lossy()) {
-        Some(why) => Err(NoKexec::Earlier(why)),
+    let next = boot_loader::next_boot_spec(&context.layout).map_err(KexecUnavailable::Loader)?;
+    let (note, now) = refresh_kexec_state(context).map_err(KexecUnavailable::StateFile)?;
+    match note.obstacle_for(&now, &next.kernel.to_string_lossy()) {
+        Some(why) => Err(KexecUnavailable::EarlierAttempt(why)),
         None => Ok(next),
     }
 }
 
 /// Records the outcome of the last kexec reboot. An unreadable state file disables kexec, but is
 /// otherwise harmless.
-pub fn settle(context: &Context) {
-    if let Err(error) = noted(context) {
+pub fn record_last_outcome(context: &ExecutorContext) {
+    if let Err(error) = refresh_kexec_state(context) {
         warn!("kexec will not be used: {}", chain(&error));
     }
 }
@@ -79,16 +79,16 @@ pub fn settle(context: &Context) {
 /// Unloads a kernel that an earlier executor process loaded before it died without requesting the
 /// reboot. Otherwise an unrelated reboot would start that kernel, or be mistaken for lockkeeper's
 /// kexec attempt.
-pub async fn forget(context: &Context) {
-    let Ok((note, now)) = noted(context) else { return };
+pub async fn unload_abandoned_kernel(context: &ExecutorContext) {
+    let Ok((note, now)) = refresh_kexec_state(context) else { return };
     if !note.may_be_loaded(&now) {
         return;
     }
-    match context.systemd.is_leaving().await {
+    match context.systemd.is_preparing_for_shutdown().await {
         Ok(true) => {}
         Ok(false) => {
-            if (!kexec::is_loaded(context.layout.root()) || unload(context).await)
-                && let Err(error) = keep(context, &note.withdrawn())
+            if (!kexec::is_loaded(context.layout.root()) || unload_kernel(context).await)
+                && let Err(error) = save_kexec_state(context, &note.with_request_withdrawn())
             {
                 warn!("cannot record that the kexec kernel is unloaded: {}", chain(&error));
             }
@@ -98,7 +98,7 @@ pub async fn forget(context: &Context) {
 }
 
 /// Unloads the kexec kernel and returns whether that succeeded.
-async fn unload(context: &Context) -> bool {
+async fn unload_kernel(context: &ExecutorContext) -> bool {
     let unloaded = kexec::unload(context.systemd.bus(), &context.layout).await;
     if let Err(error) = &unloaded {
         warn!("the kernel for kexec stays loaded: {}", chain(error));
@@ -107,21 +107,27 @@ async fn unload(context: &Context) -> bool {
 }
 
 /// Stores the attempt durably, then loads the kernel and requests a kexec reboot from logind.
-pub async fn leave(context: &Context, next: &Start) -> Result<Rebooting, WorkloadError> {
-    let (note, now) = noted(context)?;
-    let note = note.asking(now, next.kernel.display().to_string());
-    keep(context, &note)?;
-    let answer = ask(context, next).await;
+pub async fn reboot_by_kexec(
+    context: &ExecutorContext,
+    next: &KernelBootSpec,
+) -> Result<LogindRebootResponse, WorkloadError> {
+    let (note, now) = refresh_kexec_state(context)?;
+    let note = note.with_request(now, next.kernel.display().to_string());
+    save_kexec_state(context, &note)?;
+    let result = load_and_request_reboot(context, next).await;
     // Unload the kernel, so that an unrelated reboot does not start it. If unloading fails, keep
     // the attempt stored, because the kernel may still be started.
-    if !matches!(answer, Ok(Rebooting::Accepted)) && unload(context).await {
-        keep(context, &note.taken_back())?;
+    if !matches!(result, Ok(LogindRebootResponse::Accepted)) && unload_kernel(context).await {
+        save_kexec_state(context, &note.without_request())?;
     }
-    answer
+    result
 }
 
-async fn ask(context: &Context, next: &Start) -> Result<Rebooting, WorkloadError> {
+async fn load_and_request_reboot(
+    context: &ExecutorContext,
+    next: &KernelBootSpec,
+) -> Result<LogindRebootResponse, WorkloadError> {
     kexec::load(context.systemd.bus(), &context.layout, next).await?;
-    info!("requesting a kexec reboot into {}: {}", next.kernel.display(), next.options);
+    info!("requesting a kexec reboot into {}: {}", next.kernel.display(), next.command_line);
     Ok(context.systemd.reboot_by_kexec().await?)
 }

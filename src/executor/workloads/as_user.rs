@@ -10,21 +10,22 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_config::settings::{Resurrected, Workloads};
+use lockkeeper_config::settings::{ResurrectedPolicy, WorkloadSettings};
 use lockkeeper_core::error::chain;
 use lockkeeper_systemd::Systemd;
 use rustix::process::geteuid;
 
 use super::{
-    order::{Answer, Order, Task},
-    outlook, record, restore, verify,
+    outlook, record, restore,
+    user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask},
+    verify,
 };
-use crate::{context::Context, error::WorkloadError};
+use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// The maximum size of a request to the per-user helper.
-const LONGEST: u64 = 8 << 20;
+const MAX_REQUEST_BYTES: u64 = 8 << 20;
 /// The timeout for a call to the user's service manager or bus.
-const ANSWER: Duration = Duration::from_secs(30);
+const DBUS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A failure of the per-user helper process.
 #[derive(Debug, thiserror::Error)]
@@ -35,16 +36,13 @@ pub enum AsUserError {
     #[error("cannot read the request or write the response")]
     Io(#[from] io::Error),
     #[error("the request or the response is not a valid document")]
-    Document(#[from] serde_json::Error),
+    Json(#[from] serde_json::Error),
     #[error(
         "the user's bus {address} cannot be reached (Debian: it comes with the package dbus-user-session)"
     )]
-    Bus {
-        address: String,
-        source: zbus::Error,
-    },
+    Bus { address: String, source: zbus::Error },
     #[error(transparent)]
-    Work(#[from] WorkloadError),
+    Workload(#[from] WorkloadError),
 }
 
 /// The entry point of the per-user helper: handles the request on standard input as the current
@@ -55,40 +53,59 @@ pub async fn main() -> Result<(), AsUserError> {
         return Err(AsUserError::Root);
     }
     let mut text = Vec::new();
-    io::stdin().take(LONGEST).read_to_end(&mut text)?;
-    let order: Order = serde_json::from_slice(&text)?;
+    io::stdin().take(MAX_REQUEST_BYTES).read_to_end(&mut text)?;
+    let request: UserHelperRequest = serde_json::from_slice(&text)?;
     // logind creates the runtime directory, and only the user can access it.
     let runtime = PathBuf::from(format!("/run/user/{}", uid.as_raw()));
-    let answer = work(&runtime, order).await;
-    let answer = answer.unwrap_or_else(|error| Answer::Unable(chain(&error)));
-    io::stdout().write_all(&serde_json::to_vec(&answer)?)?;
+    let response = handle_request(&runtime, request).await;
+    let response = response.unwrap_or_else(|error| UserHelperResponse::Unable(chain(&error)));
+    io::stdout().write_all(&serde_json::to_vec(&response)?)?;
     Ok(())
 }
 
-async fn work(runtime: &Path, order: Order) -> Result<Answer, AsUserError> {
+async fn handle_request(
+    runtime: &Path,
+    request: UserHelperRequest,
+) -> Result<UserHelperResponse, AsUserError> {
     let address = format!("unix:path={}/bus", runtime.display());
     let bus = zbus::connection::Builder::address(address.as_str());
-    let bus = bus.method_timeout(ANSWER).build().await;
+    let bus = bus.method_timeout(DBUS_TIMEOUT).build().await;
     let bus = bus.map_err(|source| AsUserError::Bus { address, source })?;
-    let Order { task, ignore, stop_resurrected, start_anyway, managers } = order;
-    let resurrected = if stop_resurrected { Resurrected::Stop } else { Resurrected::Report };
-    let systemd = Systemd::of_user(bus, runtime.to_owned());
+    let UserHelperRequest { task, ignore, stop_resurrected, start_anyway, managers } = request;
+    let resurrected =
+        if stop_resurrected { ResurrectedPolicy::Stop } else { ResurrectedPolicy::Report };
+    let systemd = Systemd::for_user(bus, runtime.to_owned());
     // The helper keeps no state files and manages no other users.
-    let context = Context::new(runtime, systemd, Vec::new(), Path::new("/"));
+    let context = ExecutorContext::new(runtime, systemd, Vec::new(), Path::new("/"));
     let users = Vec::new();
-    let context = context.with_workloads(Workloads { ignore, resurrected, users, start_anyway });
-    let context = Context { managers: Some(managers), ..context };
+    let context =
+        context.with_workloads(WorkloadSettings { ignore, resurrected, users, start_anyway });
+    let context = ExecutorContext { managers: Some(managers), ..context };
     Ok(match task {
-        Task::Record => Answer::Recorded(Box::new(record::observe(&context).await?)),
-        Task::Renew { record, leaving } => {
-            let before = if leaving { record::Before::Reboot } else { record::Before::Restore };
-            Answer::Recorded(Box::new(record::renewed(&context, *record, before).await?))
+        UserHelperTask::Record => {
+            UserHelperResponse::Recorded(Box::new(record::current_record(&context).await?))
         }
-        Task::Restore { record, grace_secs } => {
+        UserHelperTask::Renew { record, leaving } => {
+            let before = if leaving {
+                record::RefreshBefore::Reboot
+            } else {
+                record::RefreshBefore::Restore
+            };
+            UserHelperResponse::Recorded(Box::new(
+                record::refreshed_record(&context, *record, before).await?,
+            ))
+        }
+        UserHelperTask::Restore { record, grace_secs } => {
             let grace = Duration::from_secs(grace_secs);
-            Answer::Restored(restore::by(&context, &record, grace).await?)
+            UserHelperResponse::Restored(
+                restore::restore_from_record(&context, &record, grace).await?,
+            )
         }
-        Task::Foresee => Answer::Foreseen(Box::new(outlook::foresee(&context).await?)),
-        Task::Verify { record } => Answer::Judged(verify::judge(&context, &record).await?),
+        UserHelperTask::Foresee => {
+            UserHelperResponse::Foreseen(Box::new(outlook::predict_own_workloads(&context).await?))
+        }
+        UserHelperTask::Verify { record } => {
+            UserHelperResponse::Judged(verify::verify_recorded_workloads(&context, &record).await?)
+        }
     })
 }

@@ -4,12 +4,12 @@
 use std::{fmt::Display, time::Duration};
 
 use lockkeeper_config::probes::Probe;
-use lockkeeper_core::workloads::check::{Answer, Finding};
-use lockkeeper_systemd::scripts::Unrunnable;
+use lockkeeper_core::workloads::check::{HealthCheckOutcome, HealthCheckResult};
+use lockkeeper_systemd::scripts::UnrunnableScript;
 
 /// Whether a failing health check makes the node unhealthy.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Weight {
+pub(crate) enum CheckImportance {
     /// A failure of the check makes the node unhealthy.
     Required,
     /// A failure of the check is only logged.
@@ -17,18 +17,18 @@ pub(crate) enum Weight {
 }
 
 /// A configured health check, ready to run.
-pub(crate) enum Check {
-    Program(Program),
+pub(crate) enum HealthCheck {
+    Program(CheckProgram),
     /// An HTTP, TCP or command probe from the configuration.
     Probe(Probe),
     /// Checks whether `boot-complete.target` is reached.
     BootComplete,
     /// A check that cannot be run, with the reason.
-    Unable(Finding),
+    Unrunnable(HealthCheckResult),
 }
 
 /// A health check program, which reports the node's health through its exit status.
-pub(crate) struct Program {
+pub(crate) struct CheckProgram {
     /// The check's name in reports, such as `check 10-disk.sh`.
     pub name: String,
     /// Whether a failure of this check makes the node unhealthy.
@@ -37,35 +37,45 @@ pub(crate) struct Program {
     pub unit: String,
     /// The program's absolute path, followed by its arguments.
     pub argv: Vec<String>,
-    pub limit: Duration,
+    pub timeout: Duration,
 }
 
 /// Creates a health check that runs `argv`, or an unrunnable check if the program may not be
 /// executed.
 pub(crate) fn program_check(
     name: String,
-    weight: Weight,
+    importance: CheckImportance,
     unit: String,
-    argv: Result<Vec<String>, Unrunnable>,
+    argv: Result<Vec<String>, UnrunnableScript>,
     limit: Duration,
-) -> Check {
-    let required = weight == Weight::Required;
+) -> HealthCheck {
+    let required = importance == CheckImportance::Required;
     match argv {
-        Ok(argv) => Check::Program(Program { name, required, unit, argv, limit }),
-        Err(why) => cannot_run(name, weight, &why),
+        Ok(argv) => {
+            HealthCheck::Program(CheckProgram { name, required, unit, argv, timeout: limit })
+        }
+        Err(why) => cannot_run(name, importance, &why),
     }
 }
 
 /// Creates the health check for a program that may not be executed, which reports the reason.
-pub(crate) fn cannot_run(name: String, weight: Weight, why: &dyn Display) -> Check {
+pub(crate) fn cannot_run(
+    name: String,
+    importance: CheckImportance,
+    why: &dyn Display,
+) -> HealthCheck {
     let text = format!("{name} cannot be run: {why}");
-    unable(name, weight, text)
+    unrunnable_check(name, importance, text)
 }
 
-pub(super) fn unable(name: String, weight: Weight, text: String) -> Check {
-    Check::Unable(Finding {
+pub(super) fn unrunnable_check(
+    name: String,
+    importance: CheckImportance,
+    text: String,
+) -> HealthCheck {
+    HealthCheck::Unrunnable(HealthCheckResult {
         name,
-        required: weight == Weight::Required,
-        answer: Answer::Unable(text),
+        required: importance == CheckImportance::Required,
+        outcome: HealthCheckOutcome::CannotRun(text),
     })
 }

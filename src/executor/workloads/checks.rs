@@ -7,66 +7,69 @@ use std::{path::Path, time::Duration};
 use futures_util::future::join_all;
 use lockkeeper_config::{
     self as config,
-    probes::{Probe, Target},
-    settings::{BootComplete, Settings},
+    probes::{Probe, ProbeTarget},
+    settings::{BootCompletePolicy, Settings},
 };
 use lockkeeper_core::{
     error::chain,
-    workloads::check::{self, Answer, Finding},
+    workloads::check::{self, HealthCheckOutcome, HealthCheckResult},
 };
 use lockkeeper_host::trust;
-use lockkeeper_systemd::scripts::{self, End, Found, Order};
+use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptExit, ScriptSpec};
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::{debug, warn};
 
 use super::{
     boot_complete,
-    check::{Check, Program, Weight, program_check, unable},
+    check::{CheckImportance, CheckProgram, HealthCheck, program_check, unrunnable_check},
     foreign_checks, network_probe,
 };
-use crate::context::Context;
+use crate::context::ExecutorContext;
 
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_CHECKS: usize = 4;
 /// The total time allowed for all health checks, because the agent is waiting for the report.
-const TOGETHER: Duration = Duration::from_secs(300);
+const TOTAL_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The time allowed for health checks when an admin is waiting for a preview of the workloads.
-const FORESEEN: Duration = Duration::from_secs(15);
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs all health checks and returns their results. Calls are serialised, because each check
 /// program has a fixed unit name.
-pub(crate) async fn look(context: &Context) -> Vec<Finding> {
-    let mut told = context.checking.lock().await;
-    let checks = all(&context.config);
-    let (deadline, slots) = (Instant::now() + TOGETHER, Semaphore::new(AT_ONCE));
+pub(crate) async fn run_health_checks(context: &ExecutorContext) -> Vec<HealthCheckResult> {
+    let mut logged = context.health_check_lock.lock().await;
+    let checks = collect_checks(&context.config_root);
+    let (deadline, semaphore) =
+        (Instant::now() + TOTAL_CHECK_TIMEOUT, Semaphore::new(MAX_CONCURRENT_CHECKS));
     let findings = join_all(checks.into_iter().map(|check| async {
         // Acquiring cannot fail, because the semaphore is never closed.
-        let _slot = slots.acquire().await;
-        make(context, check, deadline).await
+        let _permit = semaphore.acquire().await;
+        run_check(context, check, deadline).await
     }));
     let findings = findings.await;
-    let remarks: Vec<String> = check::remarks(&findings).into_iter().map(str::to_owned).collect();
-    for remark in remarks.iter().filter(|remark| !told.contains(remark)) {
+    let remarks: Vec<String> =
+        check::optional_failure_messages(&findings).into_iter().map(str::to_owned).collect();
+    for remark in remarks.iter().filter(|remark| !logged.contains(remark)) {
         warn!("{remark}; the check is optional, so this is only logged");
     }
-    *told = remarks;
+    *logged = remarks;
     findings
 }
 
 /// Returns the messages of required checks that already fail, and so would not be blamed on an
 /// update. Returns none if the checks exceed `PREVIEW_TIMEOUT`.
-pub(crate) async fn failing_now(context: &Context) -> Vec<String> {
-    let findings = tokio::time::timeout(FORESEEN, look(context)).await.unwrap_or_default();
+pub(crate) async fn currently_failing_checks(context: &ExecutorContext) -> Vec<String> {
+    let findings =
+        tokio::time::timeout(PREVIEW_TIMEOUT, run_health_checks(context)).await.unwrap_or_default();
     let bad = findings.into_iter().filter(|finding| finding.required);
-    let text = bad.filter_map(|finding| match finding.answer {
-        Answer::Bad(text) => Some(text),
-        Answer::Good | Answer::Unable(_) => None,
+    let text = bad.filter_map(|finding| match finding.outcome {
+        HealthCheckOutcome::Failed(text) => Some(text),
+        HealthCheckOutcome::Passed | HealthCheckOutcome::CannotRun(_) => None,
     });
     text.collect()
 }
 
 /// Collects all health checks that are configured under `root`.
-fn all(root: &Path) -> Vec<Check> {
+fn collect_checks(root: &Path) -> Vec<HealthCheck> {
     let mut checks = Vec::new();
     let settings = match config::load(root) {
         Ok(loaded) => loaded.settings,
@@ -74,52 +77,68 @@ fn all(root: &Path) -> Vec<Check> {
             debug!("{errors}");
             let text = "the probes are not known: the configuration cannot be read (rebootctl \
                         config check says why)";
-            checks.push(unable("the probes".to_owned(), Weight::Required, text.to_owned()));
+            checks.push(unrunnable_check(
+                "the probes".to_owned(),
+                CheckImportance::Required,
+                text.to_owned(),
+            ));
             Settings::default()
         }
     };
     let limit = settings.verify.check_timeout;
-    for Found { name, program, .. } in scripts::find(root, &scripts::folders("health.d")) {
+    for ScriptEntry { name, program, .. } in
+        scripts::find_scripts(root, &scripts::search_dirs("health.d"))
+    {
         let unit = format!("lockkeeper-check-{name}.service");
         let name = format!("check {name}");
         let argv = program.map(|path| vec![path.to_string_lossy().into_owned()]);
-        checks.push(program_check(name, Weight::Required, unit, argv, limit));
+        checks.push(program_check(name, CheckImportance::Required, unit, argv, limit));
     }
     if settings.verify.foreign_checks {
-        checks.extend(foreign_checks::find(root, limit));
+        checks.extend(foreign_checks::find_foreign_checks(root, limit));
     }
-    checks.extend(settings.probes.into_iter().map(Check::Probe));
-    if settings.verify.boot_complete == BootComplete::Require {
-        checks.push(Check::BootComplete);
+    checks.extend(settings.probes.into_iter().map(HealthCheck::Probe));
+    if settings.verify.boot_complete == BootCompletePolicy::Require {
+        checks.push(HealthCheck::BootComplete);
     }
     checks
 }
 
-async fn make(context: &Context, check: Check, deadline: Instant) -> Finding {
+async fn run_check(
+    context: &ExecutorContext,
+    check: HealthCheck,
+    deadline: Instant,
+) -> HealthCheckResult {
     let left = deadline.saturating_duration_since(Instant::now());
     match check {
-        Check::Unable(finding) => finding,
-        Check::BootComplete => boot_complete::look(context).await,
-        Check::Program(program) => {
-            let answer = run(context, &program, left).await;
-            Finding { name: program.name, required: program.required, answer }
+        HealthCheck::Unrunnable(finding) => finding,
+        HealthCheck::BootComplete => boot_complete::check_boot_complete(context).await,
+        HealthCheck::Program(program) => {
+            let answer = run_check_program(context, &program, left).await;
+            HealthCheckResult { name: program.name, required: program.required, outcome: answer }
         }
-        Check::Probe(probe) => {
+        HealthCheck::Probe(probe) => {
             let name = format!("probe {}", probe.name);
-            let answer = ask(context, &name, &probe, left).await;
-            Finding { name, required: true, answer }
+            let answer = run_probe(context, &name, &probe, left).await;
+            HealthCheckResult { name, required: true, outcome: answer }
         }
     }
 }
 
-async fn run(context: &Context, program: &Program, left: Duration) -> Answer {
-    let Program { name, unit, argv, limit, .. } = program;
+async fn run_check_program(
+    context: &ExecutorContext,
+    program: &CheckProgram,
+    left: Duration,
+) -> HealthCheckOutcome {
+    let CheckProgram { name, unit, argv, timeout: limit, .. } = program;
     if left.is_zero() {
-        let all = TOGETHER.as_secs();
-        return Answer::Bad(format!("{name} was not started: the other checks took {all} s"));
+        let all = TOTAL_CHECK_TIMEOUT.as_secs();
+        return HealthCheckOutcome::Failed(format!(
+            "{name} was not started: the other checks took {all} s"
+        ));
     }
     let arguments: Vec<&str> = argv.iter().skip(1).map(String::as_str).collect();
-    let order = Order {
+    let order = ScriptSpec {
         unit,
         description: &format!("lockkeeper: {name}"),
         program: Path::new(argv.first().map_or("", String::as_str)),
@@ -129,38 +148,48 @@ async fn run(context: &Context, program: &Program, left: Duration) -> Answer {
         limit: left.min(*limit),
     };
     match scripts::run(context.systemd.bus(), &order).await {
-        Err(error) => Answer::Unable(format!("{name} cannot be run: {}", chain(&error))),
-        Ok(ended) if ended.end == End::Unstarted => Answer::Unable(format!("{name} {}", ended.end)),
-        Ok(ended) => ended
-            .complaint()
-            .map_or(Answer::Good, |complaint| Answer::Bad(format!("{name} {complaint}"))),
+        Err(error) => {
+            HealthCheckOutcome::CannotRun(format!("{name} cannot be run: {}", chain(&error)))
+        }
+        Ok(ended) if ended.exit == ScriptExit::ExecFailed => {
+            HealthCheckOutcome::CannotRun(format!("{name} {}", ended.exit))
+        }
+        Ok(ended) => ended.failure().map_or(HealthCheckOutcome::Passed, |complaint| {
+            HealthCheckOutcome::Failed(format!("{name} {complaint}"))
+        }),
     }
 }
 
-async fn ask(context: &Context, name: &str, probe: &Probe, left: Duration) -> Answer {
+async fn run_probe(
+    context: &ExecutorContext,
+    name: &str,
+    probe: &Probe,
+    left: Duration,
+) -> HealthCheckOutcome {
     let limit = left.min(probe.timeout);
     match &probe.target {
-        Target::Command(argv) => command(context, name, probe, argv, limit).await,
-        Target::Http { .. } | Target::Tcp(_) => {
-            network_probe::run(context, name, &probe.name, limit).await
+        ProbeTarget::Command(argv) => run_command_probe(context, name, probe, argv, limit).await,
+        ProbeTarget::Http { .. } | ProbeTarget::Tcp(_) => {
+            network_probe::run_network_probe(context, name, &probe.name, limit).await
         }
     }
 }
 
-async fn command(
-    context: &Context,
+async fn run_command_probe(
+    context: &ExecutorContext,
     name: &str,
     probe: &Probe,
     argv: &[String],
     limit: Duration,
-) -> Answer {
+) -> HealthCheckOutcome {
     let program = argv.first().map_or("", String::as_str);
-    let path = match trust::trusted(&context.config, Path::new(program)) {
+    let path = match trust::trusted_program(&context.config_root, Path::new(program)) {
         Ok(path) => path.to_string_lossy().into_owned(),
-        Err(why) => return Answer::Unable(format!("{name} cannot be run: {why}")),
+        Err(why) => return HealthCheckOutcome::CannotRun(format!("{name} cannot be run: {why}")),
     };
     let argv = std::iter::once(path).chain(argv.iter().skip(1).cloned()).collect();
     let unit = format!("lockkeeper-probe-{}.service", probe.name);
-    let program = Program { name: name.to_owned(), required: true, unit, argv, limit };
-    run(context, &program, limit).await
+    let program =
+        CheckProgram { name: name.to_owned(), required: true, unit, argv, timeout: limit };
+    run_check_program(context, &program, limit).await
 }

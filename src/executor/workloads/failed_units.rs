@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::workloads::{record::Record, workload_state::Observed};
+use lockkeeper_core::workloads::{record::WorkloadRecord, workload_state::ObservedWorkloads};
 use tracing::info;
 
-use super::{look::look_closely, record_file};
-use crate::{context::Context, error::WorkloadError};
+use super::{observe::observe_with_stop_reasons, record_file};
+use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// How long to wait for on-demand services that are started after a rollback. `Verify` waits for
 /// slower ones.
@@ -15,16 +15,16 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Resets the start limits of failed units before a rollback, because they would make the previous
 /// version's `postinst` fail.
-pub(crate) async fn reset_start_limits(context: &Context) -> Result<(), WorkloadError> {
-    let Some((record, observed)) = observe(context).await? else { return Ok(()) };
-    Ok(context.systemd.reset_failed(&observed.to_reset_before_rollback(&record)).await?)
+pub(crate) async fn reset_start_limits(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    let Some((record, observed)) = load_record_and_states(context).await? else { return Ok(()) };
+    Ok(context.systemd.reset_failed(&observed.units_to_reset_before_rollback(&record)).await?)
 }
 
 /// Resets the units that failed during the update, after its rollback. On-demand services are also
 /// started, so that a broken one fails again.
-pub(crate) async fn reset_after_rollback(context: &Context) -> Result<(), WorkloadError> {
-    let Some((record, observed)) = observe(context).await? else { return Ok(()) };
-    let (on_demand, others) = observed.to_reset_after_rollback(&record);
+pub(crate) async fn reset_after_rollback(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    let Some((record, observed)) = load_record_and_states(context).await? else { return Ok(()) };
+    let (on_demand, others) = observed.units_to_reset_after_rollback(&record);
     let all = [on_demand.as_slice(), &others].concat();
     if all.is_empty() {
         return Ok(());
@@ -39,9 +39,11 @@ pub(crate) async fn reset_after_rollback(context: &Context) -> Result<(), Worklo
 
 /// Returns the workload record and the current workload states. Returns `None` without a record,
 /// because new failures then cannot be told from old ones.
-async fn observe(context: &Context) -> Result<Option<(Record, Observed)>, WorkloadError> {
+async fn load_record_and_states(
+    context: &ExecutorContext,
+) -> Result<Option<(WorkloadRecord, ObservedWorkloads)>, WorkloadError> {
     let Some(record) = record_file::load(context)? else { return Ok(None) };
-    let record = context.spared(record).await;
-    let observed = look_closely(context, &record).await?.observed;
+    let record = context.apply_restore_exemptions(record).await;
+    let observed = observe_with_stop_reasons(context, &record).await?.observed;
     Ok(Some((record, observed)))
 }

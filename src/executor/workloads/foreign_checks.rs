@@ -12,73 +12,79 @@ use std::{
 };
 
 use lockkeeper_host::trust;
-use lockkeeper_systemd::scripts::{self, Unrunnable};
+use lockkeeper_systemd::scripts::{self, UnrunnableScript};
 
-use super::check::{Check, Weight, cannot_run, program_check};
+use super::check::{CheckImportance, HealthCheck, cannot_run, program_check};
 
-const GREENBOOT: [&str; 2] = ["usr/lib/greenboot/check", "etc/greenboot/check"];
-const HEALTH_CHECKER: [&str; 3] =
+const GREENBOOT_DIRS: [&str; 2] = ["usr/lib/greenboot/check", "etc/greenboot/check"];
+const HEALTH_CHECKER_DIRS: [&str; 3] =
     ["usr/lib/health-checker", "usr/libexec/health-checker", "usr/local/libexec/health-checker"];
 /// greenboot's configuration file, which lists the disabled scripts.
 const GREENBOOT_CONFIG: &str = "etc/greenboot/greenboot.conf";
 
 /// Returns all greenboot and health-checker checks under `root`.
-pub(crate) fn find(root: &Path, limit: Duration) -> Vec<Check> {
+pub(crate) fn find_foreign_checks(root: &Path, limit: Duration) -> Vec<HealthCheck> {
     let mut checks = Vec::new();
     // Ignore a configuration file that other users can write, so that they cannot disable checks.
     let config = trust::trusted_file(root, Path::new(GREENBOOT_CONFIG));
     let config = config.ok().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
-    let disabled = disabled_in(&config);
-    for folder in GREENBOOT {
-        for (set, weight) in [("required.d", Weight::Required), ("wanted.d", Weight::Wanted)] {
-            let folder = Path::new(folder).join(set);
-            match scripts_in(&root.join(&folder)) {
+    let disabled = parse_disabled_checks(&config);
+    for dir in GREENBOOT_DIRS {
+        for (set, importance) in
+            [("required.d", CheckImportance::Required), ("wanted.d", CheckImportance::Wanted)]
+        {
+            let dir = Path::new(dir).join(set);
+            match list_shell_scripts(&root.join(&dir)) {
                 Err(error) => {
-                    let name = format!("check {}", Path::new("/").join(&folder).display());
-                    checks.push(cannot_run(name, weight, &error));
+                    let name = format!("check {}", Path::new("/").join(&dir).display());
+                    checks.push(cannot_run(name, importance, &error));
                 }
                 Ok(names) => {
                     let names = names.into_iter().filter(|name| !disabled.contains(&name.as_str()));
                     checks.extend(names.map(|name| {
-                        let path = folder.join(name);
-                        let program = trust::trusted_file(root, &path).map_err(Unrunnable::from);
-                        let argv =
-                            program.map(|program| vec!["/bin/bash".to_owned(), text(&program)]);
-                        check(&path, weight, argv, limit)
+                        let path = dir.join(name);
+                        let program =
+                            trust::trusted_file(root, &path).map_err(UnrunnableScript::from);
+                        let argv = program
+                            .map(|program| vec!["/bin/bash".to_owned(), path_to_string(&program)]);
+                        script_check(&path, importance, argv, limit)
                     }));
                 }
             }
         }
     }
-    for folder in HEALTH_CHECKER {
-        checks.extend(scripts::find(root, &[PathBuf::from(folder)]).into_iter().map(|found| {
-            let argv = found.program.map(|program| vec![text(&program), "check".to_owned()]);
-            check(&found.path, Weight::Required, argv, limit)
-        }));
+    for dir in HEALTH_CHECKER_DIRS {
+        checks.extend(scripts::find_scripts(root, &[PathBuf::from(dir)]).into_iter().map(
+            |found| {
+                let argv =
+                    found.program.map(|program| vec![path_to_string(&program), "check".to_owned()]);
+                script_check(&found.path, CheckImportance::Required, argv, limit)
+            },
+        ));
     }
     checks
 }
 
-fn text(path: &Path) -> String {
+fn path_to_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-fn check(
+fn script_check(
     path: &Path,
-    weight: Weight,
-    argv: Result<Vec<String>, Unrunnable>,
+    importance: CheckImportance,
+    argv: Result<Vec<String>, UnrunnableScript>,
     limit: Duration,
-) -> Check {
+) -> HealthCheck {
     let path = path.to_string_lossy();
-    let sane = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
-    let name_of_unit = path.replace(|letter: char| !sane(letter), "-");
+    let is_unit_name_char = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
+    let name_of_unit = path.replace(|letter: char| !is_unit_name_char(letter), "-");
     let unit = format!("lockkeeper-check-{name_of_unit}.service");
-    program_check(format!("check /{path}"), weight, unit, argv, limit)
+    program_check(format!("check /{path}"), importance, unit, argv, limit)
 }
 
 /// Returns the sorted names of the `*.sh` files in `dir`.
-fn scripts_in(folder: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(folder) {
+fn list_shell_scripts(dir: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -91,7 +97,7 @@ fn scripts_in(folder: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Parses the script names from greenboot's setting `DISABLED_HEALTHCHECKS=("a.sh" "b.sh")`.
-fn disabled_in(text: &str) -> Vec<&str> {
+fn parse_disabled_checks(text: &str) -> Vec<&str> {
     let uncommented = |line: &&str| !line.trim_start().starts_with('#');
     let start = text.lines().filter(uncommented).find_map(|line| {
         let at = line.find("DISABLED_HEALTHCHECKS=(")?;
@@ -110,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_that_others_may_write_switches_no_check_off() {
+    fn world_writable_greenboot_config_disables_no_checks() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
         fs::create_dir_all(at("etc/greenboot/check/required.d")).unwrap();
@@ -118,7 +124,7 @@ mod tests {
         fs::write(at(GREENBOOT_CONFIG), "DISABLED_HEALTHCHECKS=(\"10-shop.sh\")\n").unwrap();
         let found = |mode| {
             fs::set_permissions(at(GREENBOOT_CONFIG), fs::Permissions::from_mode(mode)).unwrap();
-            find(dir.path(), Duration::from_secs(1)).len()
+            find_foreign_checks(dir.path(), Duration::from_secs(1)).len()
         };
         assert_eq!((found(0o644), found(0o666)), (0, 1));
     }

@@ -5,23 +5,35 @@ use lockkeeper_containers::{self as containers, ContainerError};
 use lockkeeper_core::{
     error::chain,
     workloads::{
-        record::{Record, Unit},
-        wrapped::{self, Named},
+        engine_commands::{self, ContainerKey},
+        record::{SystemdUnit, WorkloadRecord},
     },
 };
 use tracing::{info, warn};
 
-use crate::context::Context;
+use crate::context::ExecutorContext;
 
 /// Removes leftover containers whose names `unit` needs, if no data can be lost. Returns whether
 /// any container was removed.
-pub(crate) async fn clear(context: &Context, record: &Record, unit: &Unit) -> bool {
+pub(crate) async fn remove_leftover_containers(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    unit: &SystemdUnit,
+) -> bool {
     let mut removed = false;
-    for named in unit.starts.iter().filter_map(|command| wrapped::runs(command)) {
-        match clear_name(context, record, unit, &named).await {
+    for named in unit
+        .exec_start
+        .iter()
+        .filter_map(|command| engine_commands::container_named_by_command(command))
+    {
+        match remove_if_safe(context, record, unit, &named).await {
             Ok(done) => removed |= done,
             Err(error) => {
-                warn!("{}: cannot remove the leftover container that has its name: {}", unit.name, chain(&error));
+                warn!(
+                    "{}: cannot remove the leftover container that has its name: {}",
+                    unit.name,
+                    chain(&error)
+                );
             }
         }
     }
@@ -30,11 +42,11 @@ pub(crate) async fn clear(context: &Context, record: &Record, unit: &Unit) -> bo
 
 /// Removes a leftover container only if it is the recorded one, is not running, and a normal stop
 /// of the unit would have removed it. Volumes are always kept.
-async fn clear_name(
-    context: &Context,
-    record: &Record,
-    unit: &Unit,
-    named: &Named,
+async fn remove_if_safe(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    unit: &SystemdUnit,
+    named: &ContainerKey,
 ) -> Result<bool, ContainerError> {
     let (engine, name) = named;
     let before = record.containers.iter().find(|c| c.engine == *engine && c.name == *name);
@@ -43,13 +55,13 @@ async fn clear_name(
         return Ok(false);
     };
     let Some(now) = client.inspect(name).await? else { return Ok(false) };
-    let rests = matches!(now.status.as_str(), "created" | "exited" | "stopped" | "dead");
-    if before.id.is_empty() || now.id != before.id || now.running || !rests {
+    let is_stopped = matches!(now.status.as_str(), "created" | "exited" | "stopped" | "dead");
+    if before.id.is_empty() || now.id != before.id || now.running || !is_stopped {
         return Ok(false);
     }
-    let thrown_away =
-        now.removes_itself || unit.ends.iter().any(|command| wrapped::removes(command, named));
-    if !thrown_away {
+    let is_disposable = now.removes_itself
+        || unit.exec_stop.iter().any(|command| engine_commands::removes_container(command, named));
+    if !is_disposable {
         warn!(
             "{} cannot start: the leftover {before} has the name it needs. The container may hold data: check \
                 it, then remove it with `{engine} rm {name}`",

@@ -3,14 +3,14 @@
 
 use std::{path::Path, time::Duration};
 
-use lockkeeper_containers::{self as containers, Found};
+use lockkeeper_containers::{self as containers, ContainerInventory};
 use lockkeeper_core::{
     error::chain,
     glob::any_matches,
     workloads::{
-        boot::Boot,
-        outlook::Outlook,
-        record::{Container, Record},
+        boot::BootGraph,
+        outlook::RebootOutlook,
+        record::{Container, WorkloadRecord},
         risk,
     },
 };
@@ -18,55 +18,61 @@ use lockkeeper_host::{boot, clock};
 use lockkeeper_systemd::Systemd;
 
 use super::{checks, users};
-use crate::{context::Context, error::WorkloadError};
+use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// The timeout for a call to root's user service manager.
-const ANSWER: Duration = Duration::from_secs(10);
+const DBUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Predicts the effect of a reboot on all system and user workloads, without writing a record.
 /// Problems that would prevent recording are included in the result.
-pub(crate) async fn outlook(context: &Context) -> Result<Outlook, WorkloadError> {
-    let mut outlook = foresee(context).await?;
-    users::foresee(context, &mut outlook).await?;
-    outlook.checks = checks::failing_now(context).await;
+pub(crate) async fn predict_all_workloads(
+    context: &ExecutorContext,
+) -> Result<RebootOutlook, WorkloadError> {
+    let mut outlook = predict_own_workloads(context).await?;
+    users::predict_users(context, &mut outlook).await?;
+    outlook.checks = checks::currently_failing_checks(context).await;
     Ok(outlook)
 }
 
 /// Predicts the effect of a reboot on the system's workloads, or on one user's in a per-user
 /// helper.
-pub(crate) async fn foresee(context: &Context) -> Result<Outlook, WorkloadError> {
-    let mut boot = context.systemd.boot().await?;
-    let (found, silent) = match containers::all(&context.systemd).await {
+pub(crate) async fn predict_own_workloads(
+    context: &ExecutorContext,
+) -> Result<RebootOutlook, WorkloadError> {
+    let mut boot = context.systemd.read_boot_graph().await?;
+    let (found, engine_error) = match containers::list_all_containers(&context.systemd).await {
         Ok(found) => (found, None),
-        Err(error) => (Found::default(), Some(chain(&error))),
+        Err(error) => (ContainerInventory::default(), Some(chain(&error))),
     };
     let unknown = |container: &Container| {
         container.unit.as_ref().is_some_and(|unit| !boot.units.contains_key(unit))
     };
-    if context.systemd.runtime().is_none() && found.running.iter().any(unknown) {
-        (boot.root, boot.root_lingers) = of_root().await;
+    if context.systemd.runtime_dir().is_none() && found.running.iter().any(unknown) {
+        (boot.root_user_manager, boot.root_lingers) = query_root_user_manager().await;
     }
-    let record = Record::of(boot::boot_id()?, clock::wall(), &boot.units, &found.running);
-    let record = context.spared(record.without(&context.ignore).with_starters(&boot)).await;
-    let mut outlook = Outlook::of(&record, &boot);
-    outlook.blocking.extend(silent);
-    outlook.risks.extend(found.without);
+    let record = WorkloadRecord::new(boot::boot_id()?, clock::wall(), &boot.units, &found.running);
+    let record = context
+        .apply_restore_exemptions(record.without_matching(&context.ignore).with_starters(&boot))
+        .await;
+    let mut outlook = RebootOutlook::predict(&record, &boot);
+    outlook.blocking.extend(engine_error);
+    outlook.risks.extend(found.engine_warnings);
     let mut stopped = context.systemd.stopped_services().await?;
     stopped.retain(|name, _| !any_matches(&context.ignore, name));
-    outlook.risks.extend(risk::ports(&boot, &stopped, &found.running));
+    outlook.risks.extend(risk::port_conflict_warnings(&boot, &stopped, &found.running));
     Ok(outlook)
 }
 
 /// Returns the units that root's user service manager would start, and whether root has lingering
 /// enabled. Returns `(None, false)` if that manager is not running.
-async fn of_root() -> (Option<Box<Boot>>, bool) {
+async fn query_root_user_manager() -> (Option<Box<BootGraph>>, bool) {
     let runtime = Path::new("/run/user/0");
     let address = format!("unix:path={}", runtime.join("bus").display());
     let bus = async {
-        let bus = zbus::connection::Builder::address(address.as_str()).method_timeout(ANSWER);
+        let bus = zbus::connection::Builder::address(address.as_str()).method_timeout(DBUS_TIMEOUT);
         bus.build().await.ok()
     };
     let Some(bus) = bus.await else { return (None, false) };
-    let boot = Systemd::of_user(bus, runtime.to_owned()).boot().await.ok();
+    let boot = Systemd::for_user(bus, runtime.to_owned()).read_boot_graph().await.ok();
     (boot.map(Box::new), Path::new("/var/lib/systemd/linger/root").exists())
 }

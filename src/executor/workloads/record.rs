@@ -7,40 +7,48 @@ use lockkeeper_containers as containers;
 use lockkeeper_core::{
     error::chain,
     workloads::{
-        boot::Boot,
+        boot::BootGraph,
         check,
-        record::{Record, SCHEMA},
-        rootless::sentences,
+        record::{SCHEMA, WorkloadRecord},
+        rootless::sanitize_user_messages,
     },
 };
 use lockkeeper_host::{clock, state_file};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-pub(crate) use super::users::Before;
-use super::{checks, meanwhile, users};
-use crate::{context::Context, error::WorkloadError, reboot::stale};
+pub(crate) use super::users::RefreshBefore;
+use super::{checks, stopped_since_record, users};
+use crate::{context::ExecutorContext, error::WorkloadError, reboot::stale};
 
 /// How long updating the workload record may take, directly before a reboot or restore.
-const RENEWING: Duration = Duration::from_secs(30);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Durably replaces the workload record with the current state. Writes nothing if the system's
 /// workloads cannot all be inspected.
-pub async fn record(context: &Context) -> Result<(), WorkloadError> {
-    let record = users::record(context, observe(context).await?).await?;
-    for machine in context.systemd.machines_by_hand().await? {
+pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    let record = users::record_users(context, current_record(context).await?).await?;
+    for machine in context.systemd.manually_started_machines().await? {
         warn!("machine {} will not come back after a reboot: {}", machine.name, machine.why);
     }
-    let record = Record { checks: failing_checks(context).await?, ..record };
+    let record = WorkloadRecord { checks: failing_checks(context).await?, ..record };
     // A new cycle begins, so services that an earlier cycle restarted may be restarted again.
-    stale::forget(context)?;
-    state_file::write(&context.record, &record)?;
-    let own = |(user, own): (&String, &Record)| sentences(user, own.doubts.clone());
-    for doubt in record.doubts.iter().cloned().chain(record.users.iter().flat_map(own)) {
+    stale::clear_restarted_list(context)?;
+    state_file::write(&context.record_file, &record)?;
+    let user_warnings = |(user, own): (&String, &WorkloadRecord)| {
+        sanitize_user_messages(user, own.warnings.clone())
+    };
+    for doubt in record.warnings.iter().cloned().chain(record.users.iter().flat_map(user_warnings))
+    {
         warn!("{doubt}");
     }
     for (user, own) in &record.users {
-        info!(user, units = own.units.len(), containers = own.containers.len(), "recorded the user's workloads");
+        info!(
+            user,
+            units = own.units.len(),
+            containers = own.containers.len(),
+            "recorded the user's workloads"
+        );
     }
     info!(
         units = record.units.len(),
@@ -55,70 +63,92 @@ pub async fn record(context: &Context) -> Result<(), WorkloadError> {
 /// Updates a workload record that was taken in this boot, because users may start and stop
 /// workloads while packages are installed. On failure or timeout, the old record stays and the
 /// cycle continues.
-pub(crate) async fn renew(context: &Context, before: Before) {
+pub(crate) async fn refresh_record(context: &ExecutorContext, next_step: RefreshBefore) {
     let renewed = async {
-        let Some(record) = state_file::read::<Record>(&context.record, SCHEMA)? else {
+        let Some(record) = state_file::read::<WorkloadRecord>(&context.record_file, SCHEMA)? else {
             return Ok(());
         };
         // After the first refresh, keep stopped workloads in the record: those that `pre-reboot`
         // hooks stop must be restored.
-        let due = before == Before::Reboot || !record.settled;
-        if !due || record.boot_id != context.systemd.this_boot().await?.0 {
+        let due = next_step == RefreshBefore::Reboot || !record.refreshed;
+        if !due || record.boot_id != context.systemd.current_boot_id().await?.0 {
             return Ok(());
         }
-        let record = users::renew(context, record, before).await?;
-        state_file::write(&context.record, &renewed(context, record, before).await?)?;
+        let record = users::refresh_users(context, record, next_step).await?;
+        state_file::write(
+            &context.record_file,
+            &refreshed_record(context, record, next_step).await?,
+        )?;
         Ok::<(), WorkloadError>(())
     };
-    match timeout(RENEWING, renewed).await {
+    match timeout(REFRESH_TIMEOUT, renewed).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
-            warn!("cannot determine which workloads were started or stopped during the update: {}", chain(&error));
+            warn!(
+                "cannot determine which workloads were started or stopped during the update: {}",
+                chain(&error)
+            );
         }
         Err(_) => {
-            warn!("timed out determining which workloads were started or stopped during the update");
+            warn!(
+                "timed out determining which workloads were started or stopped during the update"
+            );
         }
     }
 }
 
 /// Returns `record` updated to the current state of the system's workloads, or of one user's in a
 /// per-user helper.
-pub(crate) async fn renewed(
-    context: &Context,
-    record: Record,
-    before: Before,
-) -> Result<Record, WorkloadError> {
-    let (now, boot) = look_around(context).await?;
-    let seen = meanwhile::look(context, &record, &now).await?;
-    let now = now.without_restarted(&record, &seen);
-    let record = if record.settled { record } else { record.without_stopped(&now, &seen, &boot) };
-    Ok(if before == Before::Reboot { record.with_news(now) } else { record.without_started(&now) })
+pub(crate) async fn refreshed_record(
+    context: &ExecutorContext,
+    record: WorkloadRecord,
+    next_step: RefreshBefore,
+) -> Result<WorkloadRecord, WorkloadError> {
+    let (now, boot) = scan_running_workloads(context).await?;
+    let stopped = stopped_since_record::inspect_stopped_workloads(context, &record, &now).await?;
+    let now = now.without_containers_revived_by_engine(&record, &stopped);
+    let record = if record.refreshed {
+        record
+    } else {
+        record.without_manually_stopped(&now, &stopped, &boot)
+    };
+    Ok(if next_step == RefreshBefore::Reboot {
+        record.with_newly_started(now)
+    } else {
+        record.with_running_unmarked_as_stopped(&now)
+    })
 }
 
 /// Returns a record of the running workloads of the system, or of one user in a per-user helper.
-pub(crate) async fn observe(context: &Context) -> Result<Record, WorkloadError> {
-    Ok(look_around(context).await?.0)
+pub(crate) async fn current_record(
+    context: &ExecutorContext,
+) -> Result<WorkloadRecord, WorkloadError> {
+    Ok(scan_running_workloads(context).await?.0)
 }
 
-async fn look_around(context: &Context) -> Result<(Record, Boot), WorkloadError> {
+async fn scan_running_workloads(
+    context: &ExecutorContext,
+) -> Result<(WorkloadRecord, BootGraph), WorkloadError> {
     // List units first, because querying Podman's containers activates its socket.
-    let boot = context.systemd.boot().await?;
-    let found = containers::all(&context.systemd).await?;
-    for sentence in &found.without {
+    let boot = context.systemd.read_boot_graph().await?;
+    let found = containers::list_all_containers(&context.systemd).await?;
+    for sentence in &found.engine_warnings {
         warn!("{sentence}");
     }
-    let this = context.systemd.this_boot().await?.0;
-    let record = Record::of(this, clock::wall(), &boot.units, &found.running);
+    let boot_id = context.systemd.current_boot_id().await?.0;
+    let record = WorkloadRecord::new(boot_id, clock::wall(), &boot.units, &found.running);
     Ok((record.with_starters(&boot).with_stopped(found.stopped), boot))
 }
 
 /// Returns the names of the health checks that already fail before the update.
-async fn failing_checks(context: &Context) -> Result<Vec<String>, WorkloadError> {
-    let findings = checks::look(context).await;
-    let failing = check::beforehand(&findings)
+async fn failing_checks(context: &ExecutorContext) -> Result<Vec<String>, WorkloadError> {
+    let findings = checks::run_health_checks(context).await;
+    let failing = check::failures_before_update(&findings)
         .map_err(|unable| WorkloadError::Checks(unable.into_iter().map(str::to_owned).collect()))?;
     for (_, sentence) in &failing {
-        warn!("{sentence}; it already fails before the update, so it will not count against the update");
+        warn!(
+            "{sentence}; it already fails before the update, so it will not count against the update"
+        );
     }
     Ok(failing.into_iter().map(|(name, _)| name.to_owned()).collect())
 }

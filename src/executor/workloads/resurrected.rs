@@ -1,19 +1,19 @@
 //! Handles resurrected containers: those that a user had stopped, but that their restart policy
 //! started again.
 
-use lockkeeper_config::settings::Resurrected;
-use lockkeeper_containers::{self as containers, Client, ContainerError};
+use lockkeeper_config::settings::ResurrectedPolicy;
+use lockkeeper_containers::{self as containers, ContainerError, EngineClient};
 use lockkeeper_core::{
     error::chain,
-    workloads::record::{Engine, Record},
+    workloads::record::{Engine, WorkloadRecord},
 };
 use tracing::{info, warn};
 
-use crate::context::Context;
+use crate::context::ExecutorContext;
 
 /// Logs each resurrected container, and stops it if `workloads.resurrected` says so. Errors are
 /// only logged, because they leave the node no worse off.
-pub(crate) async fn see_to(context: &Context, record: &Record) {
+pub(crate) async fn handle_resurrected(context: &ExecutorContext, record: &WorkloadRecord) {
     let mut engines: Vec<Engine> = record.stopped.iter().map(|stopped| stopped.engine).collect();
     engines.sort_unstable();
     engines.dedup();
@@ -22,32 +22,35 @@ pub(crate) async fn see_to(context: &Context, record: &Record) {
             Ok(Some(client)) => client,
             Ok(None) => continue,
             Err(error) => {
-                warn!("cannot determine which stopped containers {engine} has started again: {}", chain(&error));
+                warn!(
+                    "cannot determine which stopped containers {engine} has started again: {}",
+                    chain(&error)
+                );
                 continue;
             }
         };
         // Only report if the record was not refreshed before the reboot: the container's owner may
         // have started it on purpose.
-        let mode = if record.settled { context.resurrected } else { Resurrected::Report };
-        if let Err(error) = see_to_those_of(&client, record, mode).await {
+        let mode = if record.refreshed { context.resurrected } else { ResurrectedPolicy::Report };
+        if let Err(error) = handle_resurrected_on_engine(&client, record, mode).await {
             warn!("{}", chain(&error));
         }
     }
 }
 
-async fn see_to_those_of(
-    client: &Client,
-    record: &Record,
-    mode: Resurrected,
+async fn handle_resurrected_on_engine(
+    client: &EngineClient,
+    record: &WorkloadRecord,
+    mode: ResurrectedPolicy,
 ) -> Result<(), ContainerError> {
-    for container in record.resurrected(&client.running().await?) {
+    for container in record.resurrected_containers(&client.list_running().await?) {
         let text = format!(
             "container {} ({}) had been stopped, and its restart policy has started it",
             container.name, container.engine
         );
         match mode {
-            Resurrected::Report => warn!("{text}"),
-            Resurrected::Stop => {
+            ResurrectedPolicy::Report => warn!("{text}"),
+            ResurrectedPolicy::Stop => {
                 info!("{text}: stopping it");
                 // A container that cannot be stopped must not prevent stopping the others.
                 if let Err(error) = client.stop(&container.name).await {

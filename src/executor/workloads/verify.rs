@@ -5,91 +5,112 @@ use std::collections::BTreeSet;
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
-    cycle::reason,
+    cycle::failure_reason,
     glob::any_matches,
     workloads::{
         check,
-        health::{Awaited, HealthReport},
-        record::{Record, Unit, Units},
-        restore_policy::Restore,
-        rootless::Judgement,
-        work,
-        workload_state::{Containers, Observed, Restarts, restarted},
+        health::{HealthReport, StartingWorkload},
+        record::{SystemdUnit, Units, WorkloadRecord},
+        restore_policy::RestoreMode,
+        rootless::WorkloadHealth,
+        running_jobs,
+        workload_state::{ContainerMap, ObservedWorkloads, RestartCounts, find_new_restarts},
     },
 };
-use lockkeeper_host::{accounts::Credentials, clock, node, processes};
+use lockkeeper_host::{accounts::UnixCredentials, clock, node, processes};
 use tracing::warn;
 
-use super::{checks, look::look_closely, record_file, restore::down, users};
-use crate::{context::Context, error::WorkloadError};
+use super::{
+    checks, observe::observe_with_stop_reasons, record_file, restore::workloads_to_start, users,
+};
+use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// The maximum number of failed units whose journal output is quoted in a health report.
-const QUOTED_UNITS: usize = 5;
+const MAX_QUOTED_UNITS: usize = 5;
 
 /// Returns the workloads that are still starting, including users' workloads. Uses the workload
 /// record if there is one.
-pub async fn awaited(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
+pub async fn starting_workloads(
+    context: &ExecutorContext,
+) -> Result<Vec<StartingWorkload>, WorkloadError> {
     Ok(match record_file::load(context)? {
-        Some(record) => judge_all(context, &context.spared(record).await).await?.awaited,
-        None => awaited_in_general(context).await?,
+        Some(record) => {
+            verify_system_and_users(context, &context.apply_restore_exemptions(record).await)
+                .await?
+                .awaited
+        }
+        None => starting_units_without_record(context).await?,
     })
 }
 
 /// Describes the running jobs and deployments that a drain would interrupt.
-pub async fn at_work(context: &Context) -> Result<Vec<String>, WorkloadError> {
-    let mut units = context.systemd.under_way().await?;
+pub async fn busy_workloads(context: &ExecutorContext) -> Result<Vec<String>, WorkloadError> {
+    let mut units = context.systemd.transitioning_units().await?;
     units.retain(|name, _| !any_matches(&context.ignore, name));
     // A user from a directory service is not in `/etc/passwd`, but logind knows the names of users
     // with lingering enabled.
-    let lingering =
-        if context.users.is_empty() { Vec::new() } else { context.systemd.lingering().await? };
-    let may_delay = |user: &Credentials| {
+    let lingering = if context.users.is_empty() {
+        Vec::new()
+    } else {
+        context.systemd.lingering_users().await?
+    };
+    let may_delay = |user: &UnixCredentials| {
         let name = lingering.iter().find(|one| one.uid == user.uid).map(|one| one.name.clone());
         let name = name.or_else(|| node::user_name(user.uid));
         containers::has_engine_access(user)
             || name.is_some_and(|name| any_matches(&context.users, &name))
     };
-    let deployments = processes::deployments(may_delay).map_err(WorkloadError::Processes)?;
-    Ok(work::at_work(&units, &deployments, clock::wall()))
+    let deployments = processes::find_deployments(may_delay).map_err(WorkloadError::Processes)?;
+    Ok(running_jobs::describe_running_jobs(&units, &deployments, clock::wall()))
 }
 
-async fn judge_all(context: &Context, record: &Record) -> Result<Judgement, WorkloadError> {
-    let mut all = judge(context, record).await?;
-    users::verify(context, record, &mut all).await?;
+async fn verify_system_and_users(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) -> Result<WorkloadHealth, WorkloadError> {
+    let mut all = verify_recorded_workloads(context, record).await?;
+    users::verify_users(context, record, &mut all).await?;
     Ok(all)
 }
 
 /// Returns the units that are still starting when there is no workload record. No workload is
 /// required then, but starting units should still not be interrupted.
-async fn awaited_in_general(context: &Context) -> Result<Vec<Awaited>, WorkloadError> {
-    let mut units = context.systemd.under_way().await?;
+async fn starting_units_without_record(
+    context: &ExecutorContext,
+) -> Result<Vec<StartingWorkload>, WorkloadError> {
+    let mut units = context.systemd.transitioning_units().await?;
     units.retain(|name, _| !any_matches(&context.ignore, name));
-    let record = Record::of(String::new(), clock::wall(), &Units::new(), &[]);
-    Ok(Observed { units, at: Some(clock::wall()), ..Observed::default() }.awaited(&record))
+    let record = WorkloadRecord::new(String::new(), clock::wall(), &Units::new(), &[]);
+    Ok(ObservedWorkloads {
+        units,
+        observed_at: Some(clock::wall()),
+        ..ObservedWorkloads::default()
+    }
+    .starting_workloads(&record))
 }
 
 /// Compares the node's workloads with the record and runs the health checks. Without a record, new
 /// failures cannot be told from old ones, so only restart loops between two calls and failing
 /// health checks are reported.
-pub async fn verify(context: &Context) -> Result<HealthReport, WorkloadError> {
+pub async fn verify_health(context: &ExecutorContext) -> Result<HealthReport, WorkloadError> {
     let record = record_file::load(context)?;
     let (mut all, known) = if let Some(record) = record {
-        let record = context.spared(record).await;
-        (judge_all(context, &record).await?, record.checks)
+        let record = context.apply_restore_exemptions(record).await;
+        (verify_system_and_users(context, &record).await?, record.checks)
     } else {
         warn!(
             "there is no workload record: checking only for restart loops and running the health checks"
         );
-        let restarts = restarts(context, Containers::new()).await?;
-        let awaited = awaited_in_general(context).await?;
-        (Judgement { restarts, awaited, ..Judgement::default() }, Vec::new())
+        let restarts = restart_counts(context, ContainerMap::new()).await?;
+        let awaited = starting_units_without_record(context).await?;
+        (WorkloadHealth { restarts, awaited, ..WorkloadHealth::default() }, Vec::new())
     };
-    let found = checks::look(context).await;
-    all.missing.extend(check::failing_names(&found, &known));
-    let checks = check::failing(&found, &known);
-    let before = context.remember(all.restarts.clone());
+    let found = checks::run_health_checks(context).await;
+    all.missing.extend(check::failed_check_names(&found, &known));
+    let checks = check::failure_messages(&found, &known);
+    let before = context.replace_restart_counts(all.restarts.clone());
     if let Some(before) = before {
-        let restarted = restarted(&before, &all.restarts, &all.known);
+        let restarted = find_new_restarts(&before, &all.restarts, &all.ignored_restarts);
         all.missing.extend(restarted.iter().map(|(name, _)| name.clone()));
         all.failing.extend(restarted.into_iter().map(|(_, sentence)| sentence));
     }
@@ -106,16 +127,17 @@ pub async fn verify(context: &Context) -> Result<HealthReport, WorkloadError> {
 
 /// Appends an error from the journal to the messages of the first failed units. Those messages move
 /// to the front, because the failure reason has room for only a few.
-async fn quote_errors(context: &Context, report: &mut HealthReport) {
-    let units: Vec<String> = report.missing_units().take(QUOTED_UNITS).cloned().collect();
+async fn quote_errors(context: &ExecutorContext, report: &mut HealthReport) {
+    let units: Vec<String> = report.missing_units().take(MAX_QUOTED_UNITS).cloned().collect();
     for unit in units.iter().rev() {
         // Quote only failed units: the last log lines of a unit that was merely stopped are not an
         // error.
         let starts = [format!("{unit} is failed"), format!("{unit} waits to be restarted")];
         let is_failure = |sentence: &String| starts.iter().any(|start| sentence.starts_with(start));
         let Some(index) = report.failing.iter().position(is_failure) else { continue };
-        let output = context.systemd.output_since_start(unit, reason::SEARCHED_LINES).await;
-        let error = reason::quote(&output.unwrap_or_default().lines().collect::<Vec<_>>());
+        let output = context.systemd.output_since_start(unit, failure_reason::SEARCHED_LINES).await;
+        let error =
+            failure_reason::quote_error(&output.unwrap_or_default().lines().collect::<Vec<_>>());
         if !error.is_empty() {
             let sentence = report.failing.remove(index);
             report.failing.insert(0, format!("{sentence}: {error}"));
@@ -124,41 +146,54 @@ async fn quote_errors(context: &Context, report: &mut HealthReport) {
 }
 
 /// Verifies the recorded workloads of the system, or of one user in a per-user helper.
-pub(crate) async fn judge(context: &Context, record: &Record) -> Result<Judgement, WorkloadError> {
-    let seen = look_closely(context, record).await?;
-    let failing = seen.observed.failing(record);
-    let (awaited, missing) = (seen.observed.awaited(record), seen.observed.missing(record));
+pub(crate) async fn verify_recorded_workloads(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) -> Result<WorkloadHealth, WorkloadError> {
+    let snapshot = observe_with_stop_reasons(context, record).await?;
+    let failing = snapshot.observed.failure_messages(record);
+    let (awaited, missing) =
+        (snapshot.observed.starting_workloads(record), snapshot.observed.missing_names(record));
     // Optional workloads are retried only while a required one is failing and the node has to wait
     // anyway.
-    let due = if failing.is_empty() { BTreeSet::new() } else { down(record, &seen.observed) };
-    context.bringing().down = due;
+    let due = if failing.is_empty() {
+        BTreeSet::new()
+    } else {
+        workloads_to_start(record, &snapshot.observed)
+    };
+    context.lock_restore_progress().down = due;
     // Collect the workloads to exempt from restart-loop detection. Units that fail now are already
     // reported or excused.
     let mut known = record.failing.clone();
-    let lenient = record.units.iter().filter(|unit| unit.restore != Restore::Required);
+    let lenient = record.units.iter().filter(|unit| unit.restore != RestoreMode::Required);
     known.extend(lenient.map(|unit| unit.name.clone()));
     // Workloads that were already in a restart loop before the update are exempt too.
-    let restless = record.units.iter().filter(|unit| unit.restless);
+    let restless = record.units.iter().filter(|unit| unit.in_restart_loop);
     known.extend(restless.map(|unit| unit.name.clone()));
-    let restless = record.containers.iter().filter(|own| own.restless);
+    let restless = record.containers.iter().filter(|own| own.in_restart_loop);
     known.extend(restless.map(ToString::to_string));
-    let mut containers = seen.observed.containers;
-    for lenient in record.containers.iter().filter(|c| c.restore != Restore::Required) {
+    let mut containers = snapshot.observed.containers;
+    for lenient in record.containers.iter().filter(|c| c.restore != RestoreMode::Required) {
         containers.remove(&(lenient.engine, lenient.name.clone()));
     }
-    known.extend(seen.observed.units.into_values().filter(Unit::failing).map(|unit| unit.name));
-    Ok(Judgement {
+    known.extend(
+        snapshot.observed.units.into_values().filter(SystemdUnit::is_failing).map(|unit| unit.name),
+    );
+    Ok(WorkloadHealth {
         failing,
-        restarts: restarts(context, containers).await?,
-        known,
+        restarts: restart_counts(context, containers).await?,
+        ignored_restarts: known,
         awaited,
         missing,
     })
 }
 
 /// Returns how often each running unit and container has been restarted automatically.
-async fn restarts(context: &Context, containers: Containers) -> Result<Restarts, WorkloadError> {
-    let mut now: Restarts = context.systemd.restarts().await?;
+async fn restart_counts(
+    context: &ExecutorContext,
+    containers: ContainerMap,
+) -> Result<RestartCounts, WorkloadError> {
+    let mut now: RestartCounts = context.systemd.restart_counts().await?;
     now.retain(|name, _| !any_matches(&context.ignore, name));
     for ((engine, name), container) in containers {
         now.insert(format!("container {name} ({engine})"), container.restarts);

@@ -1,10 +1,10 @@
 //! The fleet's read-only web page and Prometheus metrics, served on a listener of their own.
 
-mod address;
 mod clock;
 mod pages;
+mod query;
 mod routes;
 mod viewer;
 
 pub(super) use routes::serve;
-pub use viewer::Viewer;
+pub use viewer::FleetViewer;

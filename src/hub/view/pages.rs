@@ -5,35 +5,35 @@ use std::{collections::BTreeSet, time::Duration};
 use askama::Template;
 use lockkeeper_core::{
     fleet::{
-        attention::{DAY, Kind, Trouble, troubles},
+        attention::{DAY, FleetTrouble, TroubleKind, find_troubles},
         forecast::{Forecast, forecast},
-        overview::{Fleet, Machine},
+        overview::{Fleet, FleetMachine},
     },
-    lock::history::Entry,
-    text::{Precision, duration, machines},
+    lock::history::HistoryEntry,
+    text::{Precision, duration, machine_count},
 };
 
 use super::{
-    address::{Address, of_machine},
-    clock::Clock,
-    viewer::Seen,
+    clock::PageClock,
+    query::{PageQuery, machine_link},
+    viewer::FleetSnapshot,
 };
 
 /// Limits for the rows on one page of the machine table, and for the entries of the other lists.
-const ROWS: usize = 200;
-const LISTED: usize = 20;
+const ROWS_PER_PAGE: usize = 200;
+const MAX_LIST_ENTRIES: usize = 20;
 
 /// The first entries of a list, and the number of entries that were left out.
-struct Listed<T> {
+struct TruncatedList<T> {
     first: Vec<T>,
     more: usize,
 }
 
-impl<T: Clone> Listed<T> {
-    fn of(all: &[T]) -> Self {
+impl<T: Clone> TruncatedList<T> {
+    fn new(all: &[T]) -> Self {
         Self {
-            first: all.iter().take(LISTED).cloned().collect(),
-            more: all.len().saturating_sub(LISTED),
+            first: all.iter().take(MAX_LIST_ENTRIES).cloned().collect(),
+            more: all.len().saturating_sub(MAX_LIST_ENTRIES),
         }
     }
 }
@@ -41,28 +41,32 @@ impl<T: Clone> Listed<T> {
 #[derive(Template)]
 #[template(path = "fleet.html")]
 pub(super) struct FleetPage<'a> {
-    clock: &'a Clock,
-    address: &'a Address,
+    clock: &'a PageClock,
+    address: &'a PageQuery,
     fleet: &'a Fleet,
     problems: &'a [String],
     /// The fleet's problems, grouped by kind.
-    troubles: Vec<(Kind, Listed<Trouble<'a>>)>,
+    troubles: Vec<(TroubleKind, TruncatedList<FleetTrouble<'a>>)>,
     trouble_count: usize,
     groups: BTreeSet<&'a String>,
-    rows: Vec<(&'a String, &'a Machine)>,
+    rows: Vec<(&'a String, &'a FleetMachine)>,
     selected: usize,
     page: usize,
     pages: usize,
     forecast: Forecast,
-    doubts: Listed<String>,
+    doubts: TruncatedList<String>,
 }
 
 impl<'a> FleetPage<'a> {
-    pub(super) fn new(seen: &'a Seen, address: &'a Address, clock: &'a Clock) -> Self {
-        let Seen { fleet, problems } = seen;
-        let troubles = troubles(fleet, clock.now, Some(DAY));
-        let selected = address.selection.of(fleet);
-        let pages = selected.len().div_ceil(ROWS).max(1);
+    pub(super) fn new(
+        snapshot: &'a FleetSnapshot,
+        address: &'a PageQuery,
+        clock: &'a PageClock,
+    ) -> Self {
+        let FleetSnapshot { fleet, problems } = snapshot;
+        let troubles = find_troubles(fleet, clock.now, Some(DAY));
+        let selected = address.selection.select_machines(fleet);
+        let pages = selected.len().div_ceil(ROWS_PER_PAGE).max(1);
         let page = address.page.min(pages);
         let group = Some(address.get("group")).filter(|group| !group.is_empty());
         let forecast =
@@ -75,20 +79,25 @@ impl<'a> FleetPage<'a> {
             trouble_count: troubles.len() + problems.len(),
             troubles: troubles
                 .chunk_by(|a, b| a.kind == b.kind)
-                .map(|some| (some[0].kind, Listed::of(some)))
+                .map(|chunk| (chunk[0].kind, TruncatedList::new(chunk)))
                 .collect(),
-            groups: fleet.machines.values().flat_map(Machine::groups).collect(),
-            rows: selected.iter().skip((page - 1) * ROWS).take(ROWS).copied().collect(),
+            groups: fleet.machines.values().flat_map(FleetMachine::groups).collect(),
+            rows: selected
+                .iter()
+                .skip((page - 1) * ROWS_PER_PAGE)
+                .take(ROWS_PER_PAGE)
+                .copied()
+                .collect(),
             selected: selected.len(),
             page,
             pages,
-            doubts: Listed::of(&forecast.doubts()),
+            doubts: TruncatedList::new(&forecast.unpredictable_reasons()),
             forecast,
         }
     }
 
-    fn turn(&self, by: isize) -> String {
-        self.address.with("page", &self.page.saturating_add_signed(by).to_string())
+    fn page_link(&self, offset: isize) -> String {
+        self.address.link_with("page", &self.page.saturating_add_signed(offset).to_string())
     }
 
     fn phase(&self, node: &str) -> &str {
@@ -99,13 +108,13 @@ impl<'a> FleetPage<'a> {
 #[derive(Template)]
 #[template(path = "machine.html")]
 pub(super) struct MachinePage<'a> {
-    clock: &'a Clock,
+    clock: &'a PageClock,
     id: &'a str,
     name: &'a str,
-    machine: Option<&'a Machine>,
-    troubles: Vec<Trouble<'a>>,
+    machine: Option<&'a FleetMachine>,
+    troubles: Vec<FleetTrouble<'a>>,
     forecast: Forecast,
-    history: &'a [(String, Entry)],
+    history: &'a [(String, HistoryEntry)],
 }
 
 impl<'a> MachinePage<'a> {
@@ -113,8 +122,8 @@ impl<'a> MachinePage<'a> {
     pub(super) fn new(
         fleet: &'a Fleet,
         id: &'a str,
-        history: &'a [(String, Entry)],
-        clock: &'a Clock,
+        history: &'a [(String, HistoryEntry)],
+        clock: &'a PageClock,
     ) -> Option<Self> {
         let machine = fleet.machines.get(id);
         let ticket =
@@ -126,9 +135,9 @@ impl<'a> MachinePage<'a> {
             history.first().map(|(_, entry)| &entry.name),
         ];
         let name = names.into_iter().flatten().next().filter(|_| !id.is_empty())?;
-        let mut troubles = troubles(fleet, clock.now, Some(DAY));
+        let mut troubles = find_troubles(fleet, clock.now, Some(DAY));
         troubles.retain(|trouble| match trouble.kind {
-            Kind::Halted => machine
+            TroubleKind::Halted => machine
                 .is_some_and(|machine| machine.groups().iter().any(|group| group == trouble.id)),
             _ => trouble.id == id,
         });
@@ -138,8 +147,8 @@ impl<'a> MachinePage<'a> {
         Some(Self { clock, id, name, machine, troubles, forecast, history })
     }
 
-    fn took(&self) -> Option<String> {
-        let secs = self.machine?.report()?.pace.took?;
+    fn typical_duration(&self) -> Option<String> {
+        let secs = self.machine?.report()?.timings.median_cycle_secs?;
         Some(duration(Duration::from_secs(secs.into()), Precision::OneUnit))
     }
 }
@@ -147,19 +156,19 @@ impl<'a> MachinePage<'a> {
 #[derive(Template)]
 #[template(path = "error.html")]
 pub(super) struct ErrorPage<'a> {
-    pub clock: &'a Clock,
+    pub clock: &'a PageClock,
     pub title: &'a str,
     pub text: &'a str,
 }
 
 /// Returns the CSS class that colours a verdict. The page also shows the verdict's code, so colour
 /// is never the only cue.
-fn tone(code: impl AsRef<str>) -> &'static str {
-    use lockkeeper_core::cycle::verdict::{Concern, Word};
-    match Word::ALL.iter().find(|word| word.code() == code.as_ref()) {
-        Some(Word::UpToDate) => "good",
-        Some(word) if word.concern() == Concern::None => "plain",
-        Some(word) if word.concern() == Concern::Now => "bad",
+fn verdict_css_class(code: impl AsRef<str>) -> &'static str {
+    use lockkeeper_core::cycle::verdict::{ConcernLevel, VerdictCode};
+    match VerdictCode::ALL.iter().find(|word| word.code() == code.as_ref()) {
+        Some(VerdictCode::UpToDate) => "good",
+        Some(word) if word.concern() == ConcernLevel::None => "plain",
+        Some(word) if word.concern() == ConcernLevel::NeedsAction => "bad",
         _ => "warn",
     }
 }

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeSet, path::PathBuf, sync::Arc, time::D
 
 use lockkeeper_core::{
     fleet::overview::Fleet,
-    lock::history::Entry,
+    lock::history::HistoryEntry,
     text::{Precision, duration},
 };
 use lockkeeper_lock::{SlotStore, StoreError};
@@ -16,14 +16,14 @@ use tokio::{
 };
 
 /// How long a fleet snapshot is reused before the lock store is read again.
-const FRESH: Duration = Duration::from_secs(2);
+const SNAPSHOT_TTL: Duration = Duration::from_secs(2);
 /// The timeout for reading the fleet. It is shorter than Prometheus's default scrape timeout, so
 /// that a scrape can report that the store is down.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The fleet and its notification problems, as read from the lock store at one time.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct FleetSnapshot {
     pub fleet: Fleet,
     /// The reasons why notifications cannot be delivered.
     pub problems: Vec<String>,
@@ -31,24 +31,24 @@ pub(super) struct Seen {
 
 /// Why the fleet could not be read from the lock store.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum ReadError {
+pub(super) enum FleetReadError {
     #[error(transparent)]
     Store(Arc<StoreError>),
     #[error("no response within {}", duration(READ_TIMEOUT, Precision::Exact))]
     Timeout,
 }
 
-type Reading = Result<Arc<Seen>, ReadError>;
+type SnapshotResult = Result<Arc<FleetSnapshot>, FleetReadError>;
 
 /// Read-only, cached access to the lock store for the web page and the metrics.
 #[derive(Debug)]
-pub struct Viewer {
+pub struct FleetViewer {
     store: SlotStore,
     outbox: Option<PathBuf>,
-    last: Mutex<Option<(Instant, Reading)>>,
+    last: Mutex<Option<(Instant, SnapshotResult)>>,
 }
 
-impl Viewer {
+impl FleetViewer {
     /// Creates a viewer. `outbox` is the path of the hub's outbox file, if the hub sends
     /// notifications.
     #[must_use]
@@ -56,23 +56,23 @@ impl Viewer {
         Self { store, outbox, last: Mutex::default() }
     }
 
-    pub(super) async fn seen(&self) -> Reading {
+    pub(super) async fn snapshot(&self) -> SnapshotResult {
         let mut last = self.last.lock().await;
-        if let Some((_, reading)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
-            return reading.clone();
+        if let Some((_, result)) = last.as_ref().filter(|(at, _)| at.elapsed() < SNAPSHOT_TTL) {
+            return result.clone();
         }
         // Drop the old snapshot first, so that two fleets are never in memory at once.
         *last = None;
-        let reading = match timeout(READ_TIMEOUT, Box::pin(self.read())).await {
-            Ok(read) => read.map(Arc::new).map_err(|error| ReadError::Store(Arc::new(error))),
-            Err(_) => Err(ReadError::Timeout),
+        let result = match timeout(READ_TIMEOUT, Box::pin(self.read_snapshot())).await {
+            Ok(read) => read.map(Arc::new).map_err(|error| FleetReadError::Store(Arc::new(error))),
+            Err(_) => Err(FleetReadError::Timeout),
         };
-        last.insert((Instant::now(), reading)).1.clone()
+        last.insert((Instant::now(), result)).1.clone()
     }
 
-    async fn read(&self) -> Result<Seen, StoreError> {
-        let problems = notify::problems(&self.store, self.outbox.as_deref()).await?;
-        Ok(Seen { fleet: self.store.fleet().await?, problems })
+    async fn read_snapshot(&self) -> Result<FleetSnapshot, StoreError> {
+        let problems = notify::delivery_problems(&self.store, self.outbox.as_deref()).await?;
+        Ok(FleetSnapshot { fleet: self.store.fleet().await?, problems })
     }
 
     /// Returns the lock history entries of one machine with their group names, newest first.
@@ -80,7 +80,7 @@ impl Viewer {
         &self,
         fleet: &Fleet,
         node: &str,
-    ) -> Result<Vec<(String, Entry)>, StoreError> {
+    ) -> Result<Vec<(String, HistoryEntry)>, StoreError> {
         let mut groups: BTreeSet<_> = fleet
             .machines
             .get(node)
@@ -91,7 +91,7 @@ impl Viewer {
         }
         let mut history = Vec::new();
         for group in groups {
-            let entries = Box::pin(self.store.history_of(group, node)).await?;
+            let entries = Box::pin(self.store.node_history(group, node)).await?;
             history.extend(entries.into_iter().rev().map(|entry| (group.clone(), entry)));
         }
         history.sort_by_key(|(_, entry)| Reverse(entry.at));

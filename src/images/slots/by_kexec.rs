@@ -4,19 +4,21 @@
 
 use std::fs;
 
-use lockkeeper_boot::{boot_loader::Start, kexec};
-use lockkeeper_core::images::{Name, Starter};
-use lockkeeper_host::{boot, command::Command};
+use lockkeeper_boot::{boot_loader::KernelBootSpec, kexec};
+use lockkeeper_core::images::{SlotName, TrialBootMethod};
+use lockkeeper_host::{boot, command::HostCommand};
 
-use super::{Refusal, SlotError, Slots, files::MENU};
+use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, files::GRUB_MENU};
 
-impl Slots {
+impl ImageSlots {
     /// Loads the kernel of the slot that is armed for kexec; returns `None` if no slot is. If
     /// loading fails, the trial is cancelled.
-    pub async fn load(&self) -> Result<Option<String>, SlotError> {
-        let Some(name) = self.place.meant_for_kexec(&boot::boot_id()?)? else { return Ok(None) };
-        if let Err(error) = self.load_slot(name).await {
-            self.forget_unbegun(name)?;
+    pub async fn load_for_kexec(&self) -> Result<Option<String>, ImageSlotError> {
+        let Some(name) = self.storage.slot_armed_for_kexec(&boot::boot_id()?)? else {
+            return Ok(None);
+        };
+        if let Err(error) = self.load_slot_kernel(name).await {
+            self.clear_unstarted_trial(name)?;
             return Err(error);
         }
         Ok(Some(format!(
@@ -25,45 +27,46 @@ impl Slots {
         )))
     }
 
-    async fn load_slot(&self, name: Name) -> Result<(), SlotError> {
-        let menu = self.place.own(MENU);
+    async fn load_slot_kernel(&self, name: SlotName) -> Result<(), ImageSlotError> {
+        let menu = self.storage.base_system_path(GRUB_MENU);
         let text = fs::read_to_string(&menu);
-        let text = text.map_err(SlotError::io(format!("read {}", menu.display())))?;
-        let folder = self.place.folder(name);
-        let start = Start {
-            kernel: folder.join("vmlinuz"),
-            initrd: folder.join("initrd.img"),
-            options: options(&text, name).ok_or(Refusal::NoMenuEntry(name))?,
+        let text = text.map_err(ImageSlotError::io(format!("read {}", menu.display())))?;
+        let dir = self.storage.current_dir(name);
+        let target = KernelBootSpec {
+            kernel: dir.join("vmlinuz"),
+            initrd: dir.join("initrd.img"),
+            command_line: slot_command_line(&text, name)
+                .ok_or(ImageSlotRefusal::NoMenuEntry(name))?,
         };
-        Command::new(kexec::PROGRAM).args(kexec::loading(&start)).output().await?;
-        if self.place.is_kernel_loaded() {
+        HostCommand::new(kexec::KEXEC_PROGRAM).args(kexec::load_args(&target)).output().await?;
+        if self.storage.is_kernel_loaded() {
             return Ok(());
         }
-        Err(Refusal::NothingLoaded.into())
+        Err(ImageSlotRefusal::NothingLoaded.into())
     }
 
     /// Unloads the armed slot's kernel and cancels its trial. If `image` is given, does so only if
     /// the slot holds that image.
-    pub async fn unload(&self, image: Option<&str>) -> Result<(), SlotError> {
-        if self.starter()? != Starter::Kexec {
+    pub async fn unload_kexec(&self, image: Option<&str>) -> Result<(), ImageSlotError> {
+        if self.trial_boot_method()? != TrialBootMethod::Kexec {
             return Ok(());
         }
-        let Some(name) = self.here()?.once else { return Ok(()) };
-        let record = self.place.found(name)?.record;
+        let Some(name) = self.read_boot_state()?.one_shot else { return Ok(()) };
+        let record = self.storage.read_slot(name)?.record;
         if image.is_some_and(|image| record.is_some_and(|record| record.image != image)) {
             return Ok(());
         }
-        Command::new(kexec::PROGRAM).args(kexec::UNLOADING).output().await?;
-        self.forget_unbegun(name)
+        HostCommand::new(kexec::KEXEC_PROGRAM).args(kexec::UNLOAD_ARGS).output().await?;
+        self.clear_unstarted_trial(name)
     }
 }
 
 /// Returns the kernel command line from the slot's GRUB entry, so that the trial uses the same one
 /// as later boots.
-fn options(menu: &str, name: Name) -> Option<String> {
-    let asks = format!("lockkeeper.slot={name}");
+fn slot_command_line(menu: &str, name: SlotName) -> Option<String> {
+    let slot_option = format!("lockkeeper.slot={name}");
     let mut lines = menu.lines().filter_map(|line| line.trim().strip_prefix("linux "));
-    let line = lines.find(|line| line.split_whitespace().any(|word| word == asks))?;
+    let line = lines.find(|line| line.split_whitespace().any(|word| word == slot_option))?;
     let (_, options) = line.trim().split_once(' ')?;
     // Reject quotes, escapes and variables, which GRUB would interpret.
     (!options.contains(['"', '\'', '\\', '$'])).then(|| options.trim().to_owned())
@@ -74,12 +77,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_started_with_the_options_that_grub_has_for_it() {
+    fn kexec_uses_the_command_line_of_the_slots_grub_entry() {
         let menu = "menuentry 'x' {\n\tlinux /vmlinuz root=x\n}\nmenuentry 'a' {\n\
                     \tlinux /.slots/a/current/vmlinuz root=x ro  quiet lockkeeper.slot=a\n}\n\
                     linux /.slots/b/current/vmlinuz root=\"x\" lockkeeper.slot=b\n";
-        assert_eq!(options(menu, Name::A).as_deref(), Some("root=x ro  quiet lockkeeper.slot=a"));
-        assert_eq!(options(menu, Name::B), None, "quoted arguments are rejected");
-        assert_eq!(options("", Name::A), None);
+        assert_eq!(
+            slot_command_line(menu, SlotName::A).as_deref(),
+            Some("root=x ro  quiet lockkeeper.slot=a")
+        );
+        assert_eq!(slot_command_line(menu, SlotName::B), None, "quoted arguments are rejected");
+        assert_eq!(slot_command_line("", SlotName::A), None);
     }
 }

@@ -6,261 +6,287 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{images::Here, packages::deb_version};
-use lockkeeper_host::{command::Command, mounts};
+use lockkeeper_core::{images::SlotBootState, packages::deb_version};
+use lockkeeper_host::{command::HostCommand, mounts};
 use rustix::system::uname;
 
-use super::{Refusal, SlotError, Slots, files, room::room, write::put};
-use crate::storage::{image, tree::Tree};
+use super::{
+    ImageSlotError, ImageSlotRefusal, ImageSlots, files, free_space::ensure_free_space,
+    write::install_file,
+};
+use crate::storage::{mounted_image::MountedImage, verified_copy};
 
 /// lockkeeper's script inside an initrd; present only if the initrd was built after the machine was
 /// adopted.
-const SCRIPT: &str = "scripts/local-bottom/lockkeeper-slot";
+const INITRD_SLOT_SCRIPT: &str = "scripts/local-bottom/lockkeeper-slot";
 /// Kernel modules that an initrd needs to boot a slot, in addition to the drivers of the underlying
 /// file systems.
-const DRIVERS: [&str; 3] = ["loop", "erofs", "overlay"];
+const REQUIRED_MODULES: [&str; 3] = ["loop", "erofs", "overlay"];
 /// Disk space needed to build an initrd, in bytes.
-pub(super) const ROOM: u64 = 512 * 1024 * 1024;
+pub(super) const INITRD_BUILD_SPACE: u64 = 512 * 1024 * 1024;
 /// Overrides the machine's initramfs setting, which may select only the drivers that its own kernel
 /// needs.
-const CHOICE: &str = "MODULES=most\n";
+const MODULES_OVERRIDE: &str = "MODULES=most\n";
 /// Builds an initrd from the machine's programs and hooks and the image's modules, without
 /// executing anything from the image.
-const MAKE: &str = "mount --bind \"$1\" /lib/modules
+const BUILD_INITRD_SCRIPT: &str = "mount --bind \"$1\" /lib/modules
 mount --bind \"$2\" /boot
 exec mkinitramfs -d \"$3\" -o \"$4\" \"$5\"";
-const CONFIG: &str = "/etc/initramfs-tools";
+const INITRAMFS_CONFIG_DIR: &str = "/etc/initramfs-tools";
 
 /// Describes the kernel and initrd that were installed into a slot.
-pub(super) struct Start {
+pub(super) struct SlotKernel {
     /// The kernel release, as printed by `uname -r`.
     pub release: String,
     /// SHA-256 of the kernel, in hex.
-    pub kernel: String,
+    pub kernel_sha256: String,
     /// SHA-256 of the initrd, in hex.
-    pub initrd: String,
+    pub initrd_sha256: String,
     /// Whether the kernel comes from the image rather than from the running system.
-    pub own: bool,
+    pub from_image: bool,
 }
 
 /// A kernel found in a mounted image.
-struct Brought {
+struct ImageKernel {
     release: String,
     kernel: PathBuf,
     config: PathBuf,
 }
 
-pub(super) fn release() -> String {
+pub(super) fn running_kernel_release() -> String {
     uname().release().to_string_lossy().into_owned()
 }
 
-impl Slots {
+impl ImageSlots {
     /// Installs a kernel and an initrd into the staging directory `partial`.
-    pub(super) async fn start(
+    pub(super) async fn install_kernel(
         &self,
-        tree: &Tree,
+        mounted: &MountedImage,
         partial: &Path,
-        here: &Here,
-    ) -> Result<Start, SlotError> {
-        if let Some(brought) = brought(tree)? {
-            room(partial, ROOM)?;
-            return self.make(tree, partial, brought).await;
+        boot_state: &SlotBootState,
+    ) -> Result<SlotKernel, ImageSlotError> {
+        if let Some(image_kernel) = find_image_kernel(mounted)? {
+            ensure_free_space(partial, INITRD_BUILD_SPACE)?;
+            return self.install_image_kernel(mounted, partial, image_kernel).await;
         }
-        let release = release();
-        if !has_modules(tree, &release) {
-            return Err(Refusal::NoKernel { running: release }.into());
+        let release = running_kernel_release();
+        if !has_modules(mounted, &release) {
+            return Err(ImageSlotRefusal::NoKernel { running: release }.into());
         }
-        let (kernel, initrd) = self.running(here, &release)?;
-        let listed = list(&initrd).await?;
-        if !has_script(&listed) {
-            return Err(Refusal::InitrdWithoutSlots(initrd).into());
+        let (kernel, initrd) = self.running_boot_files(boot_state, &release)?;
+        let listing = list_initrd(&initrd).await?;
+        if !has_slot_script(&listing) {
+            return Err(ImageSlotRefusal::InitrdWithoutSlots(initrd).into());
         }
-        room(partial, length(&kernel)? + length(&initrd)?)?;
+        ensure_free_space(partial, file_size(&kernel)? + file_size(&initrd)?)?;
         let kernel = copy(&kernel, &partial.join("vmlinuz"))?;
         let initrd = copy(&initrd, &partial.join("initrd.img"))?;
-        Ok(Start { release, kernel, initrd, own: false })
+        Ok(SlotKernel { release, kernel_sha256: kernel, initrd_sha256: initrd, from_image: false })
     }
 
     /// Returns the paths of the kernel and initrd that booted the running system, which are known
     /// to work on this machine.
-    fn running(&self, here: &Here, release: &str) -> Result<(PathBuf, PathBuf), SlotError> {
-        let (kernel, initrd) = if let Some(name) = here.running {
-            let folder = self.place.folder(name);
-            (folder.join("vmlinuz"), folder.join("initrd.img"))
+    fn running_boot_files(
+        &self,
+        boot_state: &SlotBootState,
+        release: &str,
+    ) -> Result<(PathBuf, PathBuf), ImageSlotError> {
+        let (kernel, initrd) = if let Some(name) = boot_state.running {
+            let dir = self.storage.current_dir(name);
+            (dir.join("vmlinuz"), dir.join("initrd.img"))
         } else {
             let boot = |kind: &str| PathBuf::from(format!("/boot/{kind}-{release}"));
             (boot("vmlinuz"), boot("initrd.img"))
         };
         for file in [&kernel, &initrd] {
             if !file.is_file() {
-                return Err(Refusal::KernelFileGone(file.clone()).into());
+                return Err(ImageSlotRefusal::KernelFileGone(file.clone()).into());
             }
         }
         Ok((kernel, initrd))
     }
 
     /// Copies the image's kernel into the staging directory and builds an initrd for it.
-    async fn make(
+    async fn install_image_kernel(
         &self,
-        tree: &Tree,
+        mounted: &MountedImage,
         partial: &Path,
-        brought: Brought,
-    ) -> Result<Start, SlotError> {
-        let Brought { release, kernel, config } = brought;
+        image_kernel: ImageKernel,
+    ) -> Result<SlotKernel, ImageSlotError> {
+        let ImageKernel { release, kernel, config } = image_kernel;
         let (work, initrd) = (partial.join("make"), partial.join("initrd.img"));
-        let failed = |what: &str| SlotError::io(format!("{what} {}", work.display()));
-        for folder in [work.clone(), work.join("boot"), work.join("tmp")] {
-            fs::create_dir(&folder).map_err(failed("create"))?;
+        let failed = |action: &str| ImageSlotError::io(format!("{action} {}", work.display()));
+        for dir in [work.clone(), work.join("boot"), work.join("tmp")] {
+            fs::create_dir(&dir).map_err(failed("create"))?;
         }
         fs::copy(&config, work.join("boot").join(format!("config-{release}")))
             .map_err(failed("copy the kernel's configuration into"))?;
-        self.configure(&work.join("conf")).await?;
-        let modules = tree.real("/usr/lib/modules");
-        let modules = modules.map_err(SlotError::io("find the image's modules"))?;
-        Command::new("unshare")
-            .args(["--mount", "sh", "-euc", MAKE, "sh"])
+        self.write_initramfs_config(&work.join("conf")).await?;
+        let modules = mounted.resolve("/usr/lib/modules");
+        let modules = modules.map_err(ImageSlotError::io("find the image's modules"))?;
+        HostCommand::new("unshare")
+            .args(["--mount", "sh", "-euc", BUILD_INITRD_SCRIPT, "sh"])
             .args([&modules, &work.join("boot"), &work.join("conf"), &initrd])
             .arg(&release)
             .env("TMPDIR", work.join("tmp"))
             .output()
             .await?;
         fs::remove_dir_all(&work).map_err(failed("remove"))?;
-        let listed = list(&initrd).await?;
-        has_all(&listed, &release, tree, &self.file_systems(partial)?)?;
-        if self.starts_from_volume() && !has_lvm(&listed) {
-            return Err(Refusal::InitrdWithoutLvm.into());
+        let listing = list_initrd(&initrd).await?;
+        check_initrd_contents(
+            &listing,
+            &release,
+            mounted,
+            &self.required_file_system_types(partial)?,
+        )?;
+        if self.is_root_on_lvm() && !has_lvm(&listing) {
+            return Err(ImageSlotRefusal::InitrdWithoutLvm.into());
         }
         let synced = fs::File::open(&initrd).and_then(|file| file.sync_all());
-        synced.map_err(SlotError::io("write the initrd to the disk"))?;
-        Ok(Start {
-            kernel: copy(&kernel, &partial.join("vmlinuz"))?,
-            initrd: image::sha256(&initrd).map_err(SlotError::io("read the initrd back"))?,
+        synced.map_err(ImageSlotError::io("write the initrd to the disk"))?;
+        Ok(SlotKernel {
+            kernel_sha256: copy(&kernel, &partial.join("vmlinuz"))?,
+            initrd_sha256: verified_copy::sha256_from_disk(&initrd)
+                .map_err(ImageSlotError::io("read the initrd back"))?,
             release,
-            own: true,
+            from_image: true,
         })
     }
 
     /// Returns the types of the file systems that the initrd must mount before it can enter the
     /// slot.
-    fn file_systems(&self, partial: &Path) -> Result<[String; 3], SlotError> {
+    fn required_file_system_types(&self, partial: &Path) -> Result<[String; 3], ImageSlotError> {
         let kind = |path: &Path| {
-            let mount = mounts::holding(&self.layout, path);
-            let failed = SlotError::io(format!("determine the file system of {}", path.display()));
-            mount.map(|mount| mount.kind).map_err(failed)
+            let mount = mounts::mount_containing(&self.layout, path);
+            let failed =
+                ImageSlotError::io(format!("determine the file system of {}", path.display()));
+            mount.map(|mount| mount.fs_type).map_err(failed)
         };
-        Ok([kind(&self.place.own("/"))?, kind(self.place.top())?, kind(partial)?])
+        Ok([
+            kind(&self.storage.base_system_path("/"))?,
+            kind(self.storage.slots_dir())?,
+            kind(partial)?,
+        ])
     }
 
     /// Returns whether the root file system is on LVM. GRUB passes LVM volumes as `/dev/mapper/…`
     /// and all other devices by UUID.
-    fn starts_from_volume(&self) -> bool {
-        let line = fs::read_to_string(self.layout.at("proc/cmdline")).unwrap_or_default();
+    fn is_root_on_lvm(&self) -> bool {
+        let line = fs::read_to_string(self.layout.system_path("proc/cmdline")).unwrap_or_default();
         line.split_whitespace().any(|word| word.starts_with("root=/dev/mapper/"))
     }
 
     /// Writes an initramfs-tools configuration to `dir`: the running system's, plus lockkeeper's
     /// scripts (which a running slot lacks) and `MODULES=most`.
-    async fn configure(&self, folder: &Path) -> Result<(), SlotError> {
-        Command::new("cp").args(["--archive", CONFIG]).arg(folder).output().await?;
-        for path in files::IN_INITRD {
-            let own = self.place.own(path);
-            let text = fs::read(&own).map_err(SlotError::io(format!("read {}", own.display())))?;
-            put(
-                &folder.join(path.trim_start_matches(CONFIG).trim_start_matches('/')),
+    async fn write_initramfs_config(&self, dir: &Path) -> Result<(), ImageSlotError> {
+        HostCommand::new("cp").args(["--archive", INITRAMFS_CONFIG_DIR]).arg(dir).output().await?;
+        for path in files::INITRD_SUPPORT_FILES {
+            let source = self.storage.base_system_path(path);
+            let text = fs::read(&source)
+                .map_err(ImageSlotError::io(format!("read {}", source.display())))?;
+            install_file(
+                &dir.join(path.trim_start_matches(INITRAMFS_CONFIG_DIR).trim_start_matches('/')),
                 &text,
                 0o755,
             )?;
         }
-        put(&folder.join("conf.d/zz-lockkeeper"), CHOICE.as_bytes(), 0o644)
+        install_file(&dir.join("conf.d/zz-lockkeeper"), MODULES_OVERRIDE.as_bytes(), 0o644)
     }
 }
 
-fn copy(from: &Path, to: &Path) -> Result<String, SlotError> {
-    image::copy(from, to).map_err(SlotError::io(format!("copy {}", from.display())))
+fn copy(from: &Path, to: &Path) -> Result<String, ImageSlotError> {
+    verified_copy::copy_and_verify(from, to)
+        .map_err(ImageSlotError::io(format!("copy {}", from.display())))
 }
 
-pub(super) fn length(path: &Path) -> Result<u64, SlotError> {
+pub(super) fn file_size(path: &Path) -> Result<u64, ImageSlotError> {
     let length = fs::metadata(path).map(|data| data.len());
-    length.map_err(SlotError::io(format!("read {}", path.display())))
+    length.map_err(ImageSlotError::io(format!("read {}", path.display())))
 }
 
-fn has_modules(tree: &Tree, release: &str) -> bool {
-    tree.has(&format!("/usr/lib/modules/{release}/modules.dep"))
+fn has_modules(mounted: &MountedImage, release: &str) -> bool {
+    mounted.contains(&format!("/usr/lib/modules/{release}/modules.dep"))
 }
 
 /// Finds the newest kernel in an image for which the image also has modules.
-fn brought(tree: &Tree) -> Result<Option<Brought>, SlotError> {
-    let found = || -> io::Result<Option<Brought>> {
-        let releases = tree.names("/usr/lib/modules")?;
-        let with_kernel = releases.into_iter().filter(|release| has_modules(tree, release));
-        let mut all = with_kernel.filter_map(|release| Some((kernel_of(tree, &release)?, release)));
+fn find_image_kernel(mounted: &MountedImage) -> Result<Option<ImageKernel>, ImageSlotError> {
+    let search = || -> io::Result<Option<ImageKernel>> {
+        let releases = mounted.list_dir("/usr/lib/modules")?;
+        let with_kernel = releases.into_iter().filter(|release| has_modules(mounted, release));
+        let mut all = with_kernel
+            .filter_map(|release| Some((kernel_path_pattern(mounted, &release)?, release)));
         let mut newest: Option<(&str, String)> = None;
-        for (place, release) in all.by_ref() {
+        for (pattern, release) in all.by_ref() {
             if newest
                 .as_ref()
                 .is_none_or(|(_, known)| deb_version::compare(&release, known).is_gt())
             {
-                newest = Some((place, release));
+                newest = Some((pattern, release));
             }
         }
-        let Some((place, release)) = newest else { return Ok(None) };
-        let file =
-            |kind: &str| tree.real(&place.replace("KIND", kind).replace("RELEASE", &release));
-        Ok(Some(Brought { kernel: file("vmlinuz")?, config: file("config")?, release }))
+        let Some((pattern, release)) = newest else { return Ok(None) };
+        let file = |kind: &str| {
+            mounted.resolve(&pattern.replace("KIND", kind).replace("RELEASE", &release))
+        };
+        Ok(Some(ImageKernel { kernel: file("vmlinuz")?, config: file("config")?, release }))
     };
-    found().map_err(SlotError::io("find the image's kernel"))
+    search().map_err(ImageSlotError::io("find the image's kernel"))
 }
 
 /// Returns the path pattern of a kernel's files in an image, with `KIND` and `RELEASE` as
 /// placeholders.
-fn kernel_of(tree: &Tree, release: &str) -> Option<&'static str> {
-    let places = ["/boot/KIND-RELEASE", "/usr/lib/modules/RELEASE/KIND"];
-    let has =
-        |place: &&str| tree.has(&place.replace("KIND", "vmlinuz").replace("RELEASE", release));
-    places.into_iter().find(has)
+fn kernel_path_pattern(mounted: &MountedImage, release: &str) -> Option<&'static str> {
+    let patterns = ["/boot/KIND-RELEASE", "/usr/lib/modules/RELEASE/KIND"];
+    let has_kernel = |pattern: &&str| {
+        mounted.contains(&pattern.replace("KIND", "vmlinuz").replace("RELEASE", release))
+    };
+    patterns.into_iter().find(has_kernel)
 }
 
-async fn list(initrd: &Path) -> Result<String, SlotError> {
-    Ok(Command::new("lsinitramfs").arg(initrd).output().await?)
+async fn list_initrd(initrd: &Path) -> Result<String, ImageSlotError> {
+    Ok(HostCommand::new("lsinitramfs").arg(initrd).output().await?)
 }
 
 /// Returns whether an initrd listing contains lockkeeper's script. Without it, a slot's boot entry
 /// would start the base system.
-fn has_script(listed: &str) -> bool {
-    listed.lines().any(|line| line == SCRIPT)
+fn has_slot_script(listing: &str) -> bool {
+    listing.lines().any(|line| line == INITRD_SLOT_SCRIPT)
 }
 
 /// Checks that a newly built initrd contains the slot script and every required module that is not
 /// built into its kernel.
-fn has_all(
-    listed: &str,
+fn check_initrd_contents(
+    listing: &str,
     release: &str,
-    tree: &Tree,
+    mounted: &MountedImage,
     file_systems: &[String],
-) -> Result<(), SlotError> {
-    let built_in = tree.read(&format!("/usr/lib/modules/{release}/modules.builtin"));
-    let built_in =
-        built_in.map_err(SlotError::io("read the image's modules.builtin"))?.unwrap_or_default();
-    let missing = if has_script(listed) {
-        let mut all = DRIVERS.into_iter().chain(file_systems.iter().map(String::as_str));
-        all.find(|driver| !has_driver(listed, driver) && !has_driver(&built_in, driver))
+) -> Result<(), ImageSlotError> {
+    let built_in = mounted.read(&format!("/usr/lib/modules/{release}/modules.builtin"));
+    let built_in = built_in
+        .map_err(ImageSlotError::io("read the image's modules.builtin"))?
+        .unwrap_or_default();
+    let missing = if has_slot_script(listing) {
+        let mut all = REQUIRED_MODULES.into_iter().chain(file_systems.iter().map(String::as_str));
+        all.find(|driver| !has_module(listing, driver) && !has_module(&built_in, driver))
     } else {
-        Some(SCRIPT)
+        Some(INITRD_SLOT_SCRIPT)
     };
     match missing {
         None => Ok(()),
-        Some(what) => {
-            Err(Refusal::InitrdLacks { release: release.to_owned(), what: what.to_owned() }.into())
+        Some(what) => Err(ImageSlotRefusal::MissingFromInitrd {
+            release: release.to_owned(),
+            component: what.to_owned(),
         }
+        .into()),
     }
 }
 
-fn has_lvm(listed: &str) -> bool {
-    listed.lines().any(|line| line.ends_with("sbin/lvm"))
+fn has_lvm(listing: &str) -> bool {
+    listing.lines().any(|line| line.ends_with("sbin/lvm"))
 }
 
 /// Returns whether a file listing contains the kernel module `driver`, compressed or not.
-fn has_driver(list: &str, driver: &str) -> bool {
+fn has_module(list: &str, driver: &str) -> bool {
     list.lines().any(|line| {
         let name = line.rsplit('/').next().unwrap_or_default();
         name.strip_prefix(driver).is_some_and(|rest| rest == ".ko" || rest.starts_with(".ko."))
@@ -272,11 +298,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_module_is_known_by_its_whole_name() {
+    fn module_names_must_match_exactly() {
         let list =
             "usr/lib/modules/6/kernel/drivers/block/loop.ko\nx/overlay.ko.xz\nx/not-erofs.ko\n";
-        assert!(has_driver(list, "loop") && has_driver(list, "overlay"));
-        assert!(!has_driver(list, "erofs") && !has_driver(list, "over"));
+        assert!(has_module(list, "loop") && has_module(list, "overlay"));
+        assert!(!has_module(list, "erofs") && !has_module(list, "over"));
         assert!(has_lvm("usr/sbin/lvm\n") && !has_lvm("usr/lib/lvm\nusr/sbin/lvmconfig\n"));
     }
 }

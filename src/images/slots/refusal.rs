@@ -5,27 +5,31 @@ use std::{io, path::PathBuf};
 use jiff::Timestamp;
 use lockkeeper_core::{
     channel::DocumentError,
-    images::{Name, SlotRefusal, accounts::AccountConflict},
-    packages::plan::PlanId, text,
+    images::{SlotName, SlotStateError, accounts::AccountConflict},
+    packages::plan::PlanId,
+    text,
 };
 
-use super::{files::MENU, obstacles::Obstacle};
+use super::{files::GRUB_MENU, obstacles::AdoptionObstacle};
 
 const MIB: u64 = 1024 * 1024;
 
 /// Why an operation on image slots was refused. Sizes are in bytes. `Display` includes the cause.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
-pub enum Refusal {
+pub enum ImageSlotRefusal {
     #[error("this machine is not ready for slots: run `rebootctl slots adopt`")]
     NotReady,
     #[error("this machine is not ready for slots, so there is nothing to undo")]
     NothingToAbandon,
-    #[error("this machine cannot have slots: {}", list(.0))]
-    Unsuitable(Vec<Obstacle>),
-    #[error("the machine is running slot {0}: run `rebootctl slots adopt` in the machine's own system")]
-    AdoptInSlot(Name),
-    #[error("the regenerated GRUB menu lacks the slot entries or the saved default; `rebootctl slots abandon` reverts the changes")]
+    #[error("this machine cannot have slots: {}", join_obstacles(.0))]
+    Unsuitable(Vec<AdoptionObstacle>),
+    #[error(
+        "the machine is running slot {0}: run `rebootctl slots adopt` in the machine's own system"
+    )]
+    AdoptInSlot(SlotName),
+    #[error(
+        "the regenerated GRUB menu lacks the slot entries or the saved default; `rebootctl slots abandon` reverts the changes"
+    )]
     MenuIncomplete,
     #[error("{} is on a different file system than before: mount the original one, or run `rebootctl slots adopt \
         --yes` again in the machine's own system", .0.display())]
@@ -35,9 +39,9 @@ pub enum Refusal {
     )]
     Outdated(&'static str),
     #[error(transparent)]
-    State(SlotRefusal),
+    State(SlotStateError),
     #[error("specify a slot: either none or both are staged and untried")]
-    WhichSlot,
+    AmbiguousSlot,
     #[error("cannot offer a slot: exactly one matching slot must be staged and untried")]
     NothingToOffer,
     #[error("an offline update is pending for the next boot (/system-update): reboot first")]
@@ -51,41 +55,41 @@ pub enum Refusal {
     #[error("{} has changed since it was staged", .0.display())]
     FileChanged(PathBuf),
     #[error("{file} of slot {slot} has changed since it was staged")]
-    CopyChanged { file: &'static str, slot: Name },
+    CopyChanged { file: &'static str, slot: SlotName },
     #[error("this image failed an earlier trial boot; pass --again to stage it anyway")]
     Denied,
     #[error("this image failed an earlier trial boot on this machine")]
     FailedHere,
     #[error("{reason}; it will not be downloaded again before {}", text::utc(*until))]
-    RecentlyUnfit { reason: String, until: Timestamp },
+    RecentlyUnusable { reason: String, until: Timestamp },
     #[error("the plan does not contain an image")]
     NotAnImagePlan,
     #[error("{0}")]
     BadIndex(DocumentError),
     #[error("the chunk index describes {index} bytes, but the image has {image}")]
-    IndexSize { index: u64, image: u64 },
+    IndexSizeMismatch { index: u64, image: u64 },
     #[error("no download of this image is in progress: stage it again")]
-    NotUnderWay,
+    NoDownloadInProgress,
     #[error("another image was staged during the download: stage this one again")]
     OtherImageStaged,
     #[error("the free slot changed during the download: stage the image again")]
-    OtherSlotFree,
+    FreeSlotChanged,
     #[error("chunks of the image are missing or damaged on disk")]
     ChunksMissing,
     #[error("the assembled image has the SHA-256 {found}, not {expected}")]
-    ChunksDigest { found: String, expected: String },
+    AssembledDigestMismatch { found: String, expected: String },
     #[error("{} has the SHA-256 {found}, not {expected}", file.display())]
-    FileDigest { file: PathBuf, found: String, expected: String },
+    FileDigestMismatch { file: PathBuf, found: String, expected: String },
     #[error("{} MiB are needed for the image, but only {} MiB are free", need / MIB, free / MIB)]
-    NoRoomForImage { need: u64, free: u64 },
+    NoSpaceForImage { need: u64, free: u64 },
     #[error("{} MiB are needed for a slot, but only {} MiB are free", need / MIB, free / MIB)]
-    NoRoomForSlot { need: u64, free: u64 },
+    NoSpaceForSlot { need: u64, free: u64 },
     #[error("not enough disk space for the image plus a reserve of {} MiB: {cause}", spare / MIB)]
     DiskFull { spare: u64, cause: io::Error },
     #[error("the image has no {0}")]
-    ImageLacks(&'static str),
+    MissingFromImage(&'static str),
     #[error("cannot merge {path} with the image's: {conflict}")]
-    Accounts { path: String, conflict: AccountConflict },
+    AccountMerge { path: String, conflict: AccountConflict },
     #[error(
         "the image has neither a kernel with its modules nor modules for the running kernel {running}"
     )]
@@ -99,26 +103,26 @@ pub enum Refusal {
             system: install lvm2 in the running system"
     )]
     InitrdWithoutLvm,
-    #[error("the initrd for the image's kernel {release} has no {what}")]
-    InitrdLacks { release: String, what: String },
+    #[error("the initrd for the image's kernel {release} has no {component}")]
+    MissingFromInitrd { release: String, component: String },
     #[error("systemd-boot did not report which partition it was loaded from")]
     NoPartition,
     #[error("systemd-boot's partition has {} MiB free, but slot {slot} needs {} MiB", free / MIB, need / MIB)]
-    PartitionFull { slot: Name, need: u64, free: u64 },
+    PartitionFull { slot: SlotName, need: u64, free: u64 },
     #[error(
         "the machine's own system would not be first in systemd-boot's menu, because its entries have no sort-key"
     )]
     NotFirstInMenu,
-    #[error("{MENU} has no entry for slot {0}, or the entry uses quotes or variables")]
-    NoMenuEntry(Name),
+    #[error("{GRUB_MENU} has no entry for slot {0}, or the entry uses quotes or variables")]
+    NoMenuEntry(SlotName),
     #[error("kexec reported success, but no kernel is loaded")]
     NothingLoaded,
     #[error("the plan's image is not in any slot")]
     NotInSlot,
     #[error("the image cannot be tried: the state of its slot {slot} is {state}")]
-    NotTriable { slot: Name, state: &'static str },
+    NotTriable { slot: SlotName, state: &'static str },
     #[error("slot {0} is already armed for the next boot; `rebootctl slots leave` cancels that")]
-    OtherSlotArmed(Name),
+    OtherSlotArmed(SlotName),
     #[error(
         "the running slot was staged by an earlier version of lockkeeper: first run `rebootctl slots leave`, \
             reboot, and stage it again"
@@ -134,13 +138,15 @@ pub enum Refusal {
         "kexec-tools turns every reboot into a kexec, which bypasses the boot loader that starts the slots \
             (LOAD_KEXEC in /etc/default/kexec)"
     )]
-    KexecTakesReboots,
-    #[error("slot {slot} is {state}, so no packages are changed during its trial (see `rebootctl slots`)")]
-    PackagesDuringTrial { slot: Name, state: &'static str },
+    KexecReplacesReboots,
+    #[error(
+        "slot {slot} is {state}, so no packages are changed during its trial (see `rebootctl slots`)"
+    )]
+    PackagesDuringTrial { slot: SlotName, state: &'static str },
     #[error("slot {slot} is {state}: an image trial is in progress (see `rebootctl slots`)")]
-    RebootDuringTrial { slot: Name, state: &'static str },
+    RebootDuringTrial { slot: SlotName, state: &'static str },
 }
 
-fn list(obstacles: &[Obstacle]) -> String {
+fn join_obstacles(obstacles: &[AdoptionObstacle]) -> String {
     obstacles.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }

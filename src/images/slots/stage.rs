@@ -3,116 +3,130 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_core::images::{Here, Name, Record, Retry};
+use lockkeeper_core::images::{FailedImagePolicy, SlotBootState, SlotName, SlotRecord};
 use lockkeeper_host::state_file;
 
 use super::{
-    Refusal, SlotError, Slots, carry,
-    kernel::{Start, length},
-    room::room,
+    ImageSlotError, ImageSlotRefusal, ImageSlots, carry_over,
+    free_space::ensure_free_space,
+    kernel::{SlotKernel, file_size},
 };
-use crate::storage::{image, tree::Tree};
+use crate::storage::{mounted_image::MountedImage, verified_copy};
 
 /// Files that an image must contain to be bootable from a slot.
-const NEEDED: [&str; 3] = ["/sbin/init", "/var/lib/dpkg/status", "/usr/lib/os-release"];
+const REQUIRED_IMAGE_FILES: [&str; 3] =
+    ["/sbin/init", "/var/lib/dpkg/status", "/usr/lib/os-release"];
 
-impl Slots {
+impl ImageSlots {
     /// Stages the EROFS image `file`, which must have the digest `sha256` (hex).
     pub async fn stage(
         &self,
         file: &Path,
         sha256: &str,
-        retry: Retry,
-    ) -> Result<String, SlotError> {
-        let _lock = self.lock()?;
-        self.free_of_trials()?;
-        self.is_up_to_date()?;
-        let (here, standings, records) = self.all()?;
-        let name = self.vacant(&here, &standings, &records)?;
+        retry: FailedImagePolicy,
+    ) -> Result<String, ImageSlotError> {
+        let _lock = self.lock_if_ready()?;
+        self.ensure_no_cycle_trial()?;
+        self.ensure_setup_is_current()?;
+        let (boot_state, states, records) = self.read_states()?;
+        let name = self.select_target_slot(&boot_state, &states, &records)?;
         let sha256 = sha256.to_ascii_lowercase();
-        if retry == Retry::Refuse && self.place.is_denied(&sha256)? {
-            return Err(Refusal::Denied.into());
+        if retry == FailedImagePolicy::Refuse && self.storage.is_denied(&sha256)? {
+            return Err(ImageSlotRefusal::Denied.into());
         }
-        room(&self.place.home(name), length(file)?)?;
-        let failed =
-            |what: &str| SlotError::io(format!("{what} {}", self.place.partial(name).display()));
-        let partial = self.place.begin(name).map_err(failed("create"))?;
-        let copied = image::copy(file, &partial.join("image.erofs"));
-        let digest = copied.map_err(SlotError::io(format!("copy {}", file.display())))?;
+        ensure_free_space(&self.storage.slot_dir(name), file_size(file)?)?;
+        let failed = |action: &str| {
+            ImageSlotError::io(format!("{action} {}", self.storage.staging_dir(name).display()))
+        };
+        let partial = self.storage.begin_staging(name).map_err(failed("create"))?;
+        let copied = verified_copy::copy_and_verify(file, &partial.join("image.erofs"));
+        let digest = copied.map_err(ImageSlotError::io(format!("copy {}", file.display())))?;
         if digest != sha256 {
-            self.place.begin(name).map_err(failed("empty"))?;
-            return Err(
-                Refusal::FileDigest { file: file.into(), found: digest, expected: sha256 }.into()
-            );
+            self.storage.begin_staging(name).map_err(failed("empty"))?;
+            return Err(ImageSlotRefusal::FileDigestMismatch {
+                file: file.into(),
+                found: digest,
+                expected: sha256,
+            }
+            .into());
         }
-        self.complete(name, digest, &here).await
+        self.finish_staging(name, digest, &boot_state).await
     }
 
     /// Completes and publishes a slot whose image is already in the staging directory and has been
     /// verified.
-    pub(super) async fn complete(
+    pub(super) async fn finish_staging(
         &self,
-        name: Name,
+        name: SlotName,
         digest: String,
-        here: &Here,
-    ) -> Result<String, SlotError> {
-        let partial = self.place.partial(name);
-        let failed = |what: &str| SlotError::io(format!("{what} {}", partial.display()));
-        let (version, start) = self.furnish(&partial, here).await?;
-        let record = Record {
+        boot_state: &SlotBootState,
+    ) -> Result<String, ImageSlotError> {
+        let partial = self.storage.staging_dir(name);
+        let failed = |action: &str| ImageSlotError::io(format!("{action} {}", partial.display()));
+        let (version, slot_kernel) = self.mount_and_populate(&partial, boot_state).await?;
+        let record = SlotRecord {
             schema: 1,
             version,
-            size: length(&partial.join("image.erofs"))?,
+            size: file_size(&partial.join("image.erofs"))?,
             image: digest,
-            kernel_release: start.release,
-            kernel: start.kernel,
-            initrd: start.initrd,
+            kernel_release: slot_kernel.release,
+            kernel: slot_kernel.kernel_sha256,
+            initrd: slot_kernel.initrd_sha256,
         };
-        let share = self.settings.share.iter().map(|folder| format!("{folder}\n"));
+        let share = self.settings.share.iter().map(|dir| format!("{dir}\n"));
         let deadline = format!("{}\n", self.settings.deadline.as_secs());
         fs::write(partial.join("share"), share.collect::<String>())
             .map_err(failed("write into"))?;
         fs::write(partial.join("deadline"), deadline).map_err(failed("write into"))?;
         state_file::write(&partial.join("slot.json"), &record)?;
-        self.undamaged(name, here)?;
-        self.place.publish(name).map_err(failed("publish"))?;
-        let whose = if start.own { "its own kernel" } else { "this machine's kernel" };
-        let Record { version, kernel_release, .. } = record;
-        Ok(format!("version {version} is staged in slot {name}, with {whose} {kernel_release}"))
+        self.clear_damage_report(name, boot_state)?;
+        self.storage.publish(name).map_err(failed("publish"))?;
+        let origin =
+            if slot_kernel.from_image { "its own kernel" } else { "this machine's kernel" };
+        let SlotRecord { version, kernel_release, .. } = record;
+        Ok(format!("version {version} is staged in slot {name}, with {origin} {kernel_release}"))
     }
 
     /// Mounts the image, validates it, and adds the carried-over files and a kernel to the staging
     /// directory. Returns the image's version and the kernel.
-    async fn furnish(&self, partial: &Path, here: &Here) -> Result<(String, Start), SlotError> {
-        let place = partial.join("look");
-        fs::create_dir(&place).map_err(SlotError::io("create a mount point for the image"))?;
-        let tree = Tree::mount(&partial.join("image.erofs"), &place).await?;
-        let done = self.fill(&tree, partial, here).await;
-        tree.unmount().await?;
-        fs::remove_dir(&place).map_err(SlotError::io("remove the image's mount point"))?;
-        done
+    async fn mount_and_populate(
+        &self,
+        partial: &Path,
+        boot_state: &SlotBootState,
+    ) -> Result<(String, SlotKernel), ImageSlotError> {
+        let mount_point = partial.join("look");
+        fs::create_dir(&mount_point)
+            .map_err(ImageSlotError::io("create a mount point for the image"))?;
+        let mounted = MountedImage::mount(&partial.join("image.erofs"), &mount_point).await?;
+        let result = self.populate_slot(&mounted, partial, boot_state).await;
+        mounted.unmount().await?;
+        fs::remove_dir(&mount_point)
+            .map_err(ImageSlotError::io("remove the image's mount point"))?;
+        result
     }
 
-    async fn fill(
+    async fn populate_slot(
         &self,
-        tree: &Tree,
+        mounted: &MountedImage,
         partial: &Path,
-        here: &Here,
-    ) -> Result<(String, Start), SlotError> {
-        let version = fits(tree)?;
-        carry::carry(&self.settings.carry, &partial.join("rw/upper"), tree).await?;
-        Ok((version, self.start(tree, partial, here).await?))
+        boot_state: &SlotBootState,
+    ) -> Result<(String, SlotKernel), ImageSlotError> {
+        let version = validate_image(mounted)?;
+        carry_over::copy_into_slot(&self.settings.carry, &partial.join("rw/upper"), mounted)
+            .await?;
+        Ok((version, self.install_kernel(mounted, partial, boot_state).await?))
     }
 }
 
 /// Checks that the image contains the required files, and returns its version.
-fn fits(tree: &Tree) -> Result<String, SlotError> {
-    let missing = NEEDED.into_iter().find(|path| !tree.has(path));
+fn validate_image(mounted: &MountedImage) -> Result<String, ImageSlotError> {
+    let missing = REQUIRED_IMAGE_FILES.into_iter().find(|path| !mounted.contains(path));
     if let Some(path) = missing {
-        return Err(Refusal::ImageLacks(path).into());
+        return Err(ImageSlotRefusal::MissingFromImage(path).into());
     }
-    let text =
-        tree.read("/usr/lib/os-release").map_err(SlotError::io("read the image's os-release"))?;
+    let text = mounted
+        .read("/usr/lib/os-release")
+        .map_err(ImageSlotError::io("read the image's os-release"))?;
     let text = text.unwrap_or_default();
     let value = |key: &str| {
         let mut lines = text.lines().filter_map(|line| line.split_once('='));

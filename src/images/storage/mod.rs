@@ -21,9 +21,9 @@
 //!     good               exists once the slot is confirmed
 //! ```
 
-pub(crate) mod image;
-mod notes;
-pub(crate) mod tree;
+pub(crate) mod mounted_image;
+mod state_files;
+pub(crate) mod verified_copy;
 
 use std::{
     fs::{self, File},
@@ -39,168 +39,178 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-pub use self::notes::Adopted;
+pub use self::state_files::AdoptionRecord;
 use lockkeeper_boot::{
     boot_loader::{
         self,
-        choices::{Choice, Choices},
+        boot_variables::{BootVariable, BootVariableStore},
     },
     kexec,
 };
 use lockkeeper_core::{
-    images::{Found, Here, Name, Record, Starter},
+    images::{SlotBootState, SlotName, SlotOnDisk, SlotRecord, TrialBootMethod},
     time::BootId,
 };
 use lockkeeper_host::state_file::{self, StateFileError, sync_dir};
 
 const SCHEMA: u32 = 1;
 /// The directory in which the initrd records the current boot's slot state.
-const RUN: &str = "run/lockkeeper-slots";
+const RUNTIME_DIR: &str = "run/lockkeeper-slots";
 /// The mount point of the base system, as seen from inside a slot.
-pub(crate) const BASE: &str = "/run/lockkeeper-slots/base";
+pub(crate) const BASE_SYSTEM_MOUNT: &str = "/run/lockkeeper-slots/base";
 
 /// The contents of `tried.json`: when and how a slot was armed for a trial boot.
 #[derive(Serialize, Deserialize)]
-struct Tried {
+struct TrialFile {
     schema: u32,
     boot: BootId,
     #[serde(default)]
-    starter: Starter,
+    starter: TrialBootMethod,
 }
 
 /// Locates and accesses the image slots' files, the boot loader's variables, and the initrd's
 /// runtime state.
 #[derive(Clone, Debug)]
-pub struct Place {
-    base: PathBuf,
-    top: PathBuf,
-    choices: Choices,
-    run: PathBuf,
+pub struct SlotStorage {
+    base_system: PathBuf,
+    slots_dir: PathBuf,
+    boot_variables: BootVariableStore,
+    runtime_dir: PathBuf,
     root: PathBuf,
 }
 
 /// Returns whether the system at `root` was booted from a slot that is not confirmed yet.
 pub fn is_on_trial(root: &Path) -> io::Result<bool> {
-    let run = root.join(RUN);
+    let run = root.join(RUNTIME_DIR);
     Ok(run.join("entered").try_exists()? && !run.join("confirmed").try_exists()?)
 }
 
-impl Place {
+impl SlotStorage {
     /// Locates the slot storage of the system at `root`. Inside a slot, GRUB's files are taken from
     /// the base system, because GRUB does not read the slot's `/boot`.
     #[must_use]
-    pub fn below(root: &Path) -> Self {
-        let run = root.join(RUN);
-        let is_slot = run.join("entered").exists();
-        let base = if is_slot { run.join("base") } else { root.to_owned() };
-        let choices = boot_loader::choices(root, &base);
-        Self { top: root.join(".slots"), choices, base, run, root: root.to_owned() }
+    pub fn at_root(root: &Path) -> Self {
+        let runtime_dir = root.join(RUNTIME_DIR);
+        let is_slot = runtime_dir.join("entered").exists();
+        let base_system = if is_slot { runtime_dir.join("base") } else { root.to_owned() };
+        let boot_variables = boot_loader::variable_store(root, &base_system);
+        Self {
+            slots_dir: root.join(".slots"),
+            boot_variables,
+            base_system,
+            runtime_dir,
+            root: root.to_owned(),
+        }
     }
 
     /// Translates an absolute path of the base system into a path that is valid in the running
     /// system.
     #[must_use]
-    pub fn own(&self, path: &str) -> PathBuf {
-        self.base.join(path.trim_start_matches('/'))
+    pub fn base_system_path(&self, path: &str) -> PathBuf {
+        self.base_system.join(path.trim_start_matches('/'))
     }
 
     /// Returns the directory that contains both slots (`/.slots`).
     #[must_use]
-    pub fn top(&self) -> &Path {
-        &self.top
+    pub fn slots_dir(&self) -> &Path {
+        &self.slots_dir
     }
 
     /// Returns the boot loader variables that select the entry to boot.
     #[must_use]
-    pub(crate) fn choices(&self) -> &Choices {
-        &self.choices
+    pub(crate) fn boot_variables(&self) -> &BootVariableStore {
+        &self.boot_variables
     }
 
     /// Returns the temporary mount point for systemd-boot's partition.
     #[must_use]
-    pub(crate) fn own_partition(&self) -> PathBuf {
-        self.run.join("partition")
+    pub(crate) fn boot_partition_mount_point(&self) -> PathBuf {
+        self.runtime_dir.join("partition")
     }
 
     /// Returns a slot's top-level directory, such as `/.slots/a`. It may be a separate file system.
     #[must_use]
-    pub fn home(&self, name: Name) -> PathBuf {
-        self.top.join(name.word())
+    pub fn slot_dir(&self, name: SlotName) -> PathBuf {
+        self.slots_dir.join(name.as_str())
     }
 
     /// Returns the directory with a slot's published image, kernel and state.
     #[must_use]
-    pub fn folder(&self, name: Name) -> PathBuf {
-        self.home(name).join("current")
+    pub fn current_dir(&self, name: SlotName) -> PathBuf {
+        self.slot_dir(name).join("current")
     }
 
     /// Returns the staging directory in which a slot's new contents are prepared.
     #[must_use]
-    pub fn partial(&self, name: Name) -> PathBuf {
-        self.home(name).join("partial")
+    pub fn staging_dir(&self, name: SlotName) -> PathBuf {
+        self.slot_dir(name).join("partial")
     }
 
-    fn old(&self, name: Name) -> PathBuf {
-        self.home(name).join("old")
+    fn old_dir(&self, name: SlotName) -> PathBuf {
+        self.slot_dir(name).join("old")
     }
 
     /// Creates the directories of both slots, and returns the file system id of each
     /// (`statvfs(3)`).
-    pub fn settle(&self) -> io::Result<[u64; 2]> {
-        for name in Name::ALL {
-            let home = self.home(name);
-            fs::create_dir_all(&home)?;
-            fs::set_permissions(&home, fs::Permissions::from_mode(0o700))?;
+    pub fn create_slot_dirs(&self) -> io::Result<[u64; 2]> {
+        for name in SlotName::ALL {
+            let dir = self.slot_dir(name);
+            fs::create_dir_all(&dir)?;
+            fs::set_permissions(&dir, fs::Permissions::from_mode(0o700))?;
         }
-        let [a, b] = Name::ALL;
-        Ok([self.file_system(a)?, self.file_system(b)?])
+        let [a, b] = SlotName::ALL;
+        Ok([self.file_system_id(a)?, self.file_system_id(b)?])
     }
 
     /// Returns the id of the file system that contains a slot's directory.
-    pub(crate) fn file_system(&self, name: Name) -> io::Result<u64> {
-        Ok(statvfs(self.home(name))?.f_fsid)
+    pub(crate) fn file_system_id(&self, name: SlotName) -> io::Result<u64> {
+        Ok(statvfs(self.slot_dir(name))?.f_fsid)
     }
 
     /// Takes the exclusive lock for modifying slots. Fails if another process holds it.
-    pub fn lock(&self) -> io::Result<File> {
-        let folder = File::open(&self.top)?;
-        flock(&folder, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(folder)
+    pub fn try_lock(&self) -> io::Result<File> {
+        let dir = File::open(&self.slots_dir)?;
+        flock(&dir, FlockOperation::NonBlockingLockExclusive)?;
+        Ok(dir)
     }
 
     /// Takes the exclusive lock for modifying slots, blocking until it is free.
     pub(crate) fn wait_for_lock(&self) -> io::Result<File> {
-        let folder = File::open(&self.top)?;
-        flock(&folder, FlockOperation::LockExclusive)?;
-        Ok(folder)
+        let dir = File::open(&self.slots_dir)?;
+        flock(&dir, FlockOperation::LockExclusive)?;
+        Ok(dir)
     }
 
     /// Reads the facts that are stored on disk about a slot.
-    pub fn found(&self, name: Name) -> Result<Found, StateFileError> {
-        let folder = self.folder(name);
-        let record: Option<Record> = state_file::read(&folder.join("slot.json"), SCHEMA)?;
-        let tried = self.tried(name)?;
-        let trail = fs::read_to_string(folder.join("trail")).unwrap_or_default();
-        Ok(Found {
+    pub fn read_slot(&self, name: SlotName) -> Result<SlotOnDisk, StateFileError> {
+        let dir = self.current_dir(name);
+        let record: Option<SlotRecord> = state_file::read(&dir.join("slot.json"), SCHEMA)?;
+        let tried = self.read_trial_file(name)?;
+        let trail = fs::read_to_string(dir.join("trail")).unwrap_or_default();
+        Ok(SlotOnDisk {
             record,
-            good: folder.join("good").exists(),
-            starter: tried.as_ref().map(|tried| tried.starter).unwrap_or_default(),
-            tried: tried.map(|tried| tried.boot),
-            trail: trail.lines().map(str::to_owned).collect(),
+            confirmed: dir.join("good").exists(),
+            boot_method: tried.as_ref().map(|tried| tried.starter).unwrap_or_default(),
+            armed_in_boot: tried.map(|tried| tried.boot),
+            initrd_log: trail.lines().map(str::to_owned).collect(),
         })
     }
 
-    fn tried(&self, name: Name) -> Result<Option<Tried>, StateFileError> {
-        state_file::read(&self.folder(name).join("tried.json"), SCHEMA)
+    fn read_trial_file(&self, name: SlotName) -> Result<Option<TrialFile>, StateFileError> {
+        state_file::read(&self.current_dir(name).join("tried.json"), SCHEMA)
     }
 
     /// Returns the slot that was armed for kexec during `boot` and has not been started yet,
     /// whether or not its kernel is loaded.
-    pub(crate) fn meant_for_kexec(&self, boot: &str) -> Result<Option<Name>, StateFileError> {
-        for name in Name::ALL {
-            let tried = self.tried(name)?;
-            let meant = |tried: Tried| tried.starter == Starter::Kexec && tried.boot.0 == boot;
-            if tried.is_some_and(meant) && !self.folder(name).join("trail").exists() {
+    pub(crate) fn slot_armed_for_kexec(
+        &self,
+        boot: &str,
+    ) -> Result<Option<SlotName>, StateFileError> {
+        for name in SlotName::ALL {
+            let tried = self.read_trial_file(name)?;
+            let is_armed =
+                |tried: TrialFile| tried.starter == TrialBootMethod::Kexec && tried.boot.0 == boot;
+            if tried.is_some_and(is_armed) && !self.current_dir(name).join("trail").exists() {
                 return Ok(Some(name));
             }
         }
@@ -214,52 +224,54 @@ impl Place {
     }
 
     /// Reads which slot is running and which ones the boot loader is set to start.
-    pub fn here(&self, boot: &str) -> io::Result<Here> {
-        let entered = fs::read_to_string(self.run.join("entered")).unwrap_or_default();
-        let named = |choice| -> io::Result<_> { Ok(Name::of_entry(&self.choices.get(choice)?)) };
+    pub fn read_boot_state(&self, boot: &str) -> io::Result<SlotBootState> {
+        let entered = fs::read_to_string(self.runtime_dir.join("entered")).unwrap_or_default();
+        let slot_in = |variable| -> io::Result<_> {
+            Ok(SlotName::from_boot_entry_id(&self.boot_variables.get(variable)?))
+        };
         let by_kexec = if self.is_kernel_loaded() {
-            self.meant_for_kexec(boot).map_err(io::Error::other)?
+            self.slot_armed_for_kexec(boot).map_err(io::Error::other)?
         } else {
             None
         };
-        Ok(Here {
-            running: Name::parse(entered.trim()),
-            once: named(Choice::Once)?.or(by_kexec),
-            default: named(Choice::Default)?,
-            damaged: named(Choice::Damaged)?,
-            boot: BootId(boot.to_owned()),
+        Ok(SlotBootState {
+            running: SlotName::parse(entered.trim()),
+            one_shot: slot_in(BootVariable::OneShot)?.or(by_kexec),
+            default: slot_in(BootVariable::Default)?,
+            damaged: slot_in(BootVariable::Damaged)?,
+            boot_id: BootId(boot.to_owned()),
         })
     }
 
     /// Writes the checksums of kernel and initrd that GRUB verifies before it starts a slot. GRUB
     /// does not start a slot without them, so the initrd moves them away to force a fallback to the
     /// base system.
-    pub(crate) fn write_sums(&self, name: Name, record: &Record) -> io::Result<()> {
+    pub(crate) fn write_checksums(&self, name: SlotName, record: &SlotRecord) -> io::Result<()> {
         let text = format!("{}  vmlinuz\n{}  initrd.img\n", record.kernel, record.initrd);
-        state_file::replace(&self.folder(name).join("sums"), text.as_bytes(), 0o600)
+        state_file::replace(&self.current_dir(name).join("sums"), text.as_bytes(), 0o600)
     }
 
     /// Records that the next boot will try a slot, and deletes the initrd's log of the previous
     /// trial. Must be called before the boot loader is configured.
-    pub(crate) fn note_try(
+    pub(crate) fn record_trial(
         &self,
-        name: Name,
+        name: SlotName,
         boot: &BootId,
-        starter: Starter,
+        boot_method: TrialBootMethod,
     ) -> Result<(), StateFileError> {
-        let folder = self.folder(name);
-        state_file::remove(&folder.join("trail"))?;
-        let note = Tried { schema: SCHEMA, boot: boot.clone(), starter };
-        state_file::write(&folder.join("tried.json"), &note)
+        let dir = self.current_dir(name);
+        state_file::remove(&dir.join("trail"))?;
+        let trial = TrialFile { schema: SCHEMA, boot: boot.clone(), starter: boot_method };
+        state_file::write(&dir.join("tried.json"), &trial)
     }
 
-    pub(crate) fn mark_good(&self, name: Name) -> io::Result<()> {
-        state_file::replace(&self.folder(name).join("good"), b"", 0o600)
+    pub(crate) fn mark_confirmed(&self, name: SlotName) -> io::Result<()> {
+        state_file::replace(&self.current_dir(name).join("good"), b"", 0o600)
     }
 
     /// Durably removes a slot's confirmation mark.
-    pub(crate) fn unmark_good(&self, name: Name) -> io::Result<()> {
-        let mark = self.folder(name).join("good");
+    pub(crate) fn unmark_confirmed(&self, name: SlotName) -> io::Result<()> {
+        let mark = self.current_dir(name).join("good");
         match fs::remove_file(&mark) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             // Sync even if the file was already gone: its removal may not have reached the disk.
@@ -269,97 +281,102 @@ impl Place {
 
     /// Tells the initrd's deadline timer that the slot is confirmed, so that it does not reset the
     /// machine.
-    pub(crate) fn stop_timer(&self) -> io::Result<()> {
-        fs::write(self.run.join("confirmed"), "")
+    pub(crate) fn stop_deadline_timer(&self) -> io::Result<()> {
+        fs::write(self.runtime_dir.join("confirmed"), "")
     }
 
     /// Deletes a slot's trial record and initrd log, so that it counts as untried.
-    pub(crate) fn forget_try(&self, name: Name) -> Result<(), StateFileError> {
-        let folder = self.folder(name);
-        state_file::remove(&folder.join("tried.json"))?;
-        state_file::remove(&folder.join("trail"))
+    pub(crate) fn clear_trial(&self, name: SlotName) -> Result<(), StateFileError> {
+        let dir = self.current_dir(name);
+        state_file::remove(&dir.join("tried.json"))?;
+        state_file::remove(&dir.join("trail"))
     }
 
     /// Sets the number of seconds within which a slot must be confirmed after a trial boot.
-    pub(crate) fn set_deadline(&self, name: Name, secs: u64) -> io::Result<()> {
-        let path = self.folder(name).join("deadline");
+    pub(crate) fn set_deadline(&self, name: SlotName, secs: u64) -> io::Result<()> {
+        let path = self.current_dir(name).join("deadline");
         state_file::replace(&path, format!("{secs}\n").as_bytes(), 0o644)
     }
 
     /// Removes the leftovers of interrupted staging from both slots, and creates an empty staging
     /// directory for slot `name`.
-    pub fn begin(&self, name: Name) -> io::Result<PathBuf> {
-        self.begin_with(name, &[])
+    pub fn begin_staging(&self, name: SlotName) -> io::Result<PathBuf> {
+        self.begin_staging_keeping(name, &[])
     }
 
     /// Like [`begin_staging`](Self::begin_staging), but preserves the files `kept` in the staging
     /// directory.
-    pub(crate) fn begin_with(&self, name: Name, kept: &[&str]) -> io::Result<PathBuf> {
-        for known in Name::ALL {
-            remove_folder(&self.old(known))?;
+    pub(crate) fn begin_staging_keeping(
+        &self,
+        name: SlotName,
+        kept: &[&str],
+    ) -> io::Result<PathBuf> {
+        for known in SlotName::ALL {
+            remove_slot_tree(&self.old_dir(known))?;
             if known != name {
-                remove_folder(&self.partial(known))?;
+                remove_slot_tree(&self.staging_dir(known))?;
             }
         }
-        let partial = self.partial(name);
-        remove_but(&partial, kept)?;
-        for folder in
+        let partial = self.staging_dir(name);
+        remove_slot_tree_except(&partial, kept)?;
+        for dir in
             [partial.clone(), partial.join("rw"), partial.join("rw/upper"), partial.join("rw/work")]
         {
-            fs::create_dir_all(&folder)?;
+            fs::create_dir_all(&dir)?;
             // This becomes a system's root directory, so its mode must not depend on the umask.
-            fs::set_permissions(&folder, fs::Permissions::from_mode(0o755))?;
+            fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
         }
         Ok(partial)
     }
 
     /// Replaces a slot's contents with its staging directory. All data is synced to disk before the
     /// rename.
-    pub fn publish(&self, name: Name) -> io::Result<()> {
-        let (folder, partial, old) = (self.folder(name), self.partial(name), self.old(name));
+    pub fn publish(&self, name: SlotName) -> io::Result<()> {
+        let (current, partial, old) =
+            (self.current_dir(name), self.staging_dir(name), self.old_dir(name));
         syncfs(File::open(&partial)?)?;
-        if folder.exists() {
-            fs::rename(&folder, &old)?;
+        if current.exists() {
+            fs::rename(&current, &old)?;
         }
-        fs::rename(&partial, &folder)?;
-        sync_dir(&folder)?;
-        remove_folder(&old)
+        fs::rename(&partial, &current)?;
+        sync_dir(&current)?;
+        remove_slot_tree(&old)
     }
 
     /// Removes both slots and their state files, but no unrelated files on their file systems.
     /// `adopted.json` is removed last, because it marks that there is something to revert.
-    pub fn clear(&self) -> io::Result<()> {
-        for name in Name::ALL {
-            for folder in [self.partial(name), self.old(name), self.folder(name)] {
-                remove_folder(&folder)?;
+    pub fn remove_all(&self) -> io::Result<()> {
+        for name in SlotName::ALL {
+            for dir in [self.staging_dir(name), self.old_dir(name), self.current_dir(name)] {
+                remove_slot_tree(&dir)?;
             }
-            remove_unless_held(&self.home(name))?;
+            remove_dir_if_unused(&self.slot_dir(name))?;
         }
-        for note in ALL {
-            state_file::remove(&self.top.join(note)).map_err(io::Error::other)?;
+        for file_name in STATE_FILES {
+            state_file::remove(&self.slots_dir.join(file_name)).map_err(io::Error::other)?;
         }
-        remove_unless_held(&self.top)
+        remove_dir_if_unused(&self.slots_dir)
     }
 
     /// Syncs the slots and the boot loader's variables to disk. GRUB reads without replaying the
     /// journal, and `/boot` may be a separate file system.
     pub fn flush(&self) -> io::Result<()> {
-        syncfs(File::open(&self.top)?)?;
-        for name in Name::ALL {
-            syncfs(File::open(self.home(name))?)?;
+        syncfs(File::open(&self.slots_dir)?)?;
+        for name in SlotName::ALL {
+            syncfs(File::open(self.slot_dir(name))?)?;
         }
-        self.choices.flush()
+        self.boot_variables.flush()
     }
 }
 
 /// Returns the free space, in bytes, of the file system that contains `dir`.
-pub fn free(folder: &Path) -> io::Result<u64> {
-    let stat = statvfs(folder)?;
+pub fn free_bytes(dir: &Path) -> io::Result<u64> {
+    let stat = statvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 /// Removes a directory, unless it is not empty or is a mount point.
-fn remove_unless_held(path: &Path) -> io::Result<()> {
+fn remove_dir_if_unused(path: &Path) -> io::Result<()> {
     use io::ErrorKind::{DirectoryNotEmpty, NotFound, ResourceBusy};
     match fs::remove_dir(path) {
         Err(error) if ![DirectoryNotEmpty, NotFound, ResourceBusy].contains(&error.kind()) => {
@@ -371,8 +388,8 @@ fn remove_unless_held(path: &Path) -> io::Result<()> {
 
 /// Removes a slot's directory tree, even if an interrupted staging has left the image mounted in
 /// it.
-pub(crate) fn remove_folder(path: &Path) -> io::Result<()> {
-    release(path)?;
+pub(crate) fn remove_slot_tree(path: &Path) -> io::Result<()> {
+    unmount_leftover_image(path)?;
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -380,17 +397,17 @@ pub(crate) fn remove_folder(path: &Path) -> io::Result<()> {
 }
 
 /// Like [`remove_slot_tree`], but preserves the files `kept`.
-fn remove_but(path: &Path, kept: &[&str]) -> io::Result<()> {
+fn remove_slot_tree_except(path: &Path, kept: &[&str]) -> io::Result<()> {
     if kept.is_empty() || !path.is_dir() {
-        return remove_folder(path);
+        return remove_slot_tree(path);
     }
-    release(path)?;
+    unmount_leftover_image(path)?;
     for entry in fs::read_dir(path)? {
         let entry = entry?;
-        let is_folder = entry.file_type()?.is_dir();
+        let is_dir = entry.file_type()?.is_dir();
         match entry.file_name().to_str() {
-            Some(name) if !is_folder && kept.contains(&name) => {}
-            _ if is_folder => fs::remove_dir_all(entry.path())?,
+            Some(name) if !is_dir && kept.contains(&name) => {}
+            _ if is_dir => fs::remove_dir_all(entry.path())?,
             _ => fs::remove_file(entry.path())?,
         }
     }
@@ -398,37 +415,38 @@ fn remove_but(path: &Path, kept: &[&str]) -> io::Result<()> {
 }
 
 /// Unmounts an image that an interrupted staging has left mounted in the directory `path`.
-fn release(path: &Path) -> io::Result<()> {
+fn unmount_leftover_image(path: &Path) -> io::Result<()> {
     match unmount(path.join("look"), UnmountFlags::DETACH) {
         Ok(()) | Err(Errno::INVAL | Errno::NOENT | Errno::NOTDIR) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-pub(crate) const ADOPTED: &str = "adopted.json";
+pub(crate) const ADOPTED_FILE: &str = "adopted.json";
 
-pub(crate) const DENIED: &str = "denied.json";
+pub(crate) const DENIED_FILE: &str = "denied.json";
 
-pub(crate) const OFFERED: &str = "offered.json";
+pub(crate) const OFFERED_FILE: &str = "offered.json";
 
-pub(crate) const BEFORE: &str = "before.json";
+pub(crate) const PREVIOUS_DEFAULT_FILE: &str = "before.json";
 
 /// The file that records the last downloaded image that was unusable on this machine.
-pub(crate) const UNFIT: &str = "unfit.json";
+pub(crate) const UNUSABLE_IMAGE_FILE: &str = "unfit.json";
 
 /// All state files in `/.slots`, in the order of their removal. The last one marks the machine as
 /// adopted.
-pub(crate) const ALL: [&str; 5] = [UNFIT, DENIED, OFFERED, BEFORE, ADOPTED];
+pub(crate) const STATE_FILES: [&str; 5] =
+    [UNUSABLE_IMAGE_FILE, DENIED_FILE, OFFERED_FILE, PREVIOUS_DEFAULT_FILE, ADOPTED_FILE];
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_core::images::{SlotState, judge};
+    use lockkeeper_core::images::{SlotState, derive_slot_state};
 
     use super::*;
 
-    fn record(image: &str) -> Record {
+    fn record(image: &str) -> SlotRecord {
         let text = String::new;
-        Record {
+        SlotRecord {
             schema: 1,
             version: text(),
             image: image.to_owned(),
@@ -439,129 +457,157 @@ mod tests {
         }
     }
 
-    fn place() -> (tempfile::TempDir, Place) {
+    fn temp_storage() -> (tempfile::TempDir, SlotStorage) {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place::below(dir.path());
-        for folder in [&place.top, &place.run, &dir.path().join("boot/grub")] {
-            fs::create_dir_all(folder).unwrap();
+        let storage = SlotStorage::at_root(dir.path());
+        for subdir in [&storage.slots_dir, &storage.runtime_dir, &dir.path().join("boot/grub")] {
+            fs::create_dir_all(subdir).unwrap();
         }
-        (dir, place)
+        (dir, storage)
     }
 
-    fn stage(place: &Place, image: &str) {
-        let partial = place.begin(Name::A).unwrap();
+    fn stage(storage: &SlotStorage, image: &str) {
+        let partial = storage.begin_staging(SlotName::A).unwrap();
         state_file::write(&partial.join("slot.json"), &record(image)).unwrap();
-        place.publish(Name::A).unwrap();
+        storage.publish(SlotName::A).unwrap();
     }
 
-    fn standing(place: &Place, boot: &str) -> SlotState {
-        judge(Name::A, &place.found(Name::A).unwrap(), &place.here(boot).unwrap())
+    fn slot_state(storage: &SlotStorage, boot: &str) -> SlotState {
+        derive_slot_state(
+            SlotName::A,
+            &storage.read_slot(SlotName::A).unwrap(),
+            &storage.read_boot_state(boot).unwrap(),
+        )
     }
 
     #[test]
-    fn a_slot_is_there_with_one_rename_and_goes_through_its_states() {
-        let (_dir, place) = place();
-        place.begin(Name::A).unwrap();
-        assert_eq!(standing(&place, "1"), SlotState::Empty, "interrupted staging leaves the slot empty");
-        stage(&place, "x");
-        assert_eq!(standing(&place, "1"), SlotState::Staged);
-        place.note_try(Name::A, &BootId("1".into()), Starter::BootLoader).unwrap();
-        assert_eq!(standing(&place, "1"), SlotState::Staged, "the boot loader is not configured yet");
-        let entry = Name::A.entry();
-        place.choices.set(&[(Choice::Once, &entry)]).unwrap();
-        assert_eq!(standing(&place, "1"), SlotState::Armed);
-        place.choices.set(&[(Choice::Once, "")]).unwrap();
-        fs::write(place.folder(Name::A).join("trail"), "begun\nentered\n").unwrap();
-        fs::write(place.run.join("entered"), "a\n").unwrap();
-        assert_eq!(standing(&place, "2"), SlotState::Trying);
-        place.mark_good(Name::A).unwrap();
-        assert_eq!(standing(&place, "2"), SlotState::Good);
-        place.unmark_good(Name::A).unwrap();
-        place.unmark_good(Name::A).unwrap();
-        fs::remove_file(place.run.join("entered")).unwrap();
-        assert!(matches!(standing(&place, "3"), SlotState::Bad(_)));
-        stage(&place, "y");
-        assert_eq!(standing(&place, "3"), SlotState::Staged);
-        assert_eq!(place.found(Name::A).unwrap().record.unwrap().image, "y");
-        let names = fs::read_dir(&place.top).unwrap().count();
+    fn slot_is_published_atomically_and_passes_through_all_states() {
+        let (_dir, storage) = temp_storage();
+        storage.begin_staging(SlotName::A).unwrap();
+        assert_eq!(
+            slot_state(&storage, "1"),
+            SlotState::Empty,
+            "interrupted staging leaves the slot empty"
+        );
+        stage(&storage, "x");
+        assert_eq!(slot_state(&storage, "1"), SlotState::Staged);
+        storage
+            .record_trial(SlotName::A, &BootId("1".into()), TrialBootMethod::BootLoader)
+            .unwrap();
+        assert_eq!(
+            slot_state(&storage, "1"),
+            SlotState::Staged,
+            "the boot loader is not configured yet"
+        );
+        let entry = SlotName::A.boot_entry_id();
+        storage.boot_variables.set(&[(BootVariable::OneShot, &entry)]).unwrap();
+        assert_eq!(slot_state(&storage, "1"), SlotState::Armed);
+        storage.boot_variables.set(&[(BootVariable::OneShot, "")]).unwrap();
+        fs::write(storage.current_dir(SlotName::A).join("trail"), "begun\nentered\n").unwrap();
+        fs::write(storage.runtime_dir.join("entered"), "a\n").unwrap();
+        assert_eq!(slot_state(&storage, "2"), SlotState::Trying);
+        storage.mark_confirmed(SlotName::A).unwrap();
+        assert_eq!(slot_state(&storage, "2"), SlotState::Good);
+        storage.unmark_confirmed(SlotName::A).unwrap();
+        storage.unmark_confirmed(SlotName::A).unwrap();
+        fs::remove_file(storage.runtime_dir.join("entered")).unwrap();
+        assert!(matches!(slot_state(&storage, "3"), SlotState::Bad(_)));
+        stage(&storage, "y");
+        assert_eq!(slot_state(&storage, "3"), SlotState::Staged);
+        assert_eq!(storage.read_slot(SlotName::A).unwrap().record.unwrap().image, "y");
+        let names = fs::read_dir(&storage.slots_dir).unwrap().count();
         assert_eq!(names, 1, "no other files are left behind");
     }
 
     #[test]
-    fn a_slot_that_the_kernel_is_to_start_is_armed_as_long_as_it_is_loaded() {
-        let (_dir, place) = place();
-        stage(&place, "x");
-        place.note_try(Name::A, &BootId("1".into()), Starter::Kexec).unwrap();
-        assert_eq!(standing(&place, "1"), SlotState::Staged, "the kernel is not loaded");
-        let kernel = place.root.join("sys/kernel");
+    fn kexec_slot_is_armed_only_while_its_kernel_is_loaded() {
+        let (_dir, storage) = temp_storage();
+        stage(&storage, "x");
+        storage.record_trial(SlotName::A, &BootId("1".into()), TrialBootMethod::Kexec).unwrap();
+        assert_eq!(slot_state(&storage, "1"), SlotState::Staged, "the kernel is not loaded");
+        let kernel = storage.root.join("sys/kernel");
         fs::create_dir_all(&kernel).unwrap();
         fs::write(kernel.join("kexec_loaded"), "1\n").unwrap();
-        assert_eq!(standing(&place, "1"), SlotState::Armed);
-        let SlotState::Bad(why) = standing(&place, "2") else { panic!("a kernel loaded in a later boot does not arm the slot") };
+        assert_eq!(slot_state(&storage, "1"), SlotState::Armed);
+        let SlotState::Bad(why) = slot_state(&storage, "2") else {
+            panic!("a kernel loaded in a later boot does not arm the slot")
+        };
         assert!(why.contains("was not rebooted by kexec"), "{why}");
-        fs::write(place.folder(Name::A).join("trail"), "begun\n").unwrap();
-        assert_eq!(place.meant_for_kexec("1").unwrap(), None);
+        fs::write(storage.current_dir(SlotName::A).join("trail"), "begun\n").unwrap();
+        assert_eq!(storage.slot_armed_for_kexec("1").unwrap(), None);
     }
 
     #[test]
-    fn what_was_cut_off_is_removed_of_both_slots_but_what_is_kept() {
-        let (_dir, place) = place();
-        let [a, b] = Name::ALL;
-        let partial = place.begin(a).unwrap();
+    fn staging_removes_leftovers_of_both_slots_except_kept_files() {
+        let (_dir, storage) = temp_storage();
+        let [a, b] = SlotName::ALL;
+        let partial = storage.begin_staging(a).unwrap();
         for file in ["image.erofs", "vmlinuz", "rw/upper/x"] {
             fs::write(partial.join(file), "1").unwrap();
         }
-        fs::create_dir_all(place.old(b).join("rw")).unwrap();
-        place.begin_with(a, &["image.erofs"]).unwrap();
-        assert!(!place.old(b).exists());
+        fs::create_dir_all(storage.old_dir(b).join("rw")).unwrap();
+        storage.begin_staging_keeping(a, &["image.erofs"]).unwrap();
+        assert!(!storage.old_dir(b).exists());
         assert_eq!(fs::read(partial.join("image.erofs")).unwrap(), b"1");
         assert!(!partial.join("vmlinuz").exists() && !partial.join("rw/upper/x").exists());
         assert!(partial.join("rw/work").is_dir());
-        place.begin_with(b, &["image.erofs"]).unwrap();
-        assert!(!partial.exists() && place.partial(b).join("rw/work").is_dir());
+        storage.begin_staging_keeping(b, &["image.erofs"]).unwrap();
+        assert!(!partial.exists() && storage.staging_dir(b).join("rw/work").is_dir());
     }
 
     #[test]
-    fn all_of_it_is_removed_and_nothing_else() {
-        let (_dir, place) = place();
+    fn removing_the_slots_preserves_unrelated_files() {
+        let (_dir, storage) = temp_storage();
         let ready = || {
-            let places = place.settle().unwrap();
-            stage(&place, "x");
-            place.adopt(&Adopted::begun("0".to_owned(), Starter::BootLoader, places)).unwrap();
-            place.deny("y").unwrap();
+            let places = storage.create_slot_dirs().unwrap();
+            stage(&storage, "x");
+            storage
+                .write_adoption(&AdoptionRecord::incomplete(
+                    "0".to_owned(),
+                    TrialBootMethod::BootLoader,
+                    places,
+                ))
+                .unwrap();
+            storage.deny("y").unwrap();
         };
         ready();
-        let found = place.home(Name::B).join("unrelated");
-        fs::create_dir(&found).unwrap();
-        place.clear().unwrap();
-        assert!(found.exists() && !place.home(Name::A).exists());
-        assert!(place.adopted().unwrap().is_none());
-        fs::remove_dir(found).unwrap();
+        let unrelated = storage.slot_dir(SlotName::B).join("unrelated");
+        fs::create_dir(&unrelated).unwrap();
+        storage.remove_all().unwrap();
+        assert!(unrelated.exists() && !storage.slot_dir(SlotName::A).exists());
+        assert!(storage.read_adoption().unwrap().is_none());
+        fs::remove_dir(unrelated).unwrap();
         ready();
-        place.clear().unwrap();
-        assert!(!place.top().exists());
+        storage.remove_all().unwrap();
+        assert!(!storage.slots_dir().exists());
     }
 
     #[test]
-    fn in_a_slot_grubs_variables_are_those_of_the_machines_own_system() {
-        let (dir, place) = place();
-        assert_eq!(*place.choices(), Choices::Grub(dir.path().join("boot/grub/grubenv")));
+    fn slot_uses_the_grub_environment_of_the_base_system() {
+        let (dir, storage) = temp_storage();
+        assert_eq!(
+            *storage.boot_variables(),
+            BootVariableStore::Grub(dir.path().join("boot/grub/grubenv"))
+        );
         assert!(!is_on_trial(dir.path()).unwrap());
-        fs::write(place.run.join("entered"), "a\n").unwrap();
+        fs::write(storage.runtime_dir.join("entered"), "a\n").unwrap();
         assert!(is_on_trial(dir.path()).unwrap());
-        let place = Place::below(dir.path());
-        assert_eq!(*place.choices(), Choices::Grub(place.run.join("base/boot/grub/grubenv")));
-        assert_eq!(place.own("/etc/x"), place.run.join("base/etc/x"));
-        place.stop_timer().unwrap();
+        let storage = SlotStorage::at_root(dir.path());
+        assert_eq!(
+            *storage.boot_variables(),
+            BootVariableStore::Grub(storage.runtime_dir.join("base/boot/grub/grubenv"))
+        );
+        assert_eq!(storage.base_system_path("/etc/x"), storage.runtime_dir.join("base/etc/x"));
+        storage.stop_deadline_timer().unwrap();
         assert!(!is_on_trial(dir.path()).unwrap());
     }
 
     #[test]
-    fn only_one_changes_slots_at_a_time() {
-        let (_dir, place) = place();
-        let held = place.lock().unwrap();
-        assert!(place.lock().is_err());
+    fn slots_lock_is_exclusive() {
+        let (_dir, storage) = temp_storage();
+        let held = storage.try_lock().unwrap();
+        assert!(storage.try_lock().is_err());
         drop(held);
-        assert!(place.lock().is_ok());
+        assert!(storage.try_lock().is_ok());
     }
 }

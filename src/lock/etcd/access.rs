@@ -9,20 +9,20 @@ use std::{
 };
 
 use etcd_client::ConnectOptions;
-use lockkeeper_config::settings::Etcd;
+use lockkeeper_config::settings::EtcdSettings;
 
 use super::{
-    access_error::{AccessError, FileProblem},
-    certificates::{Certificates, of, read},
-    failure::{Failure, Kind},
+    access_error::{AccessError, CredentialFileProblem},
+    certificates::{Certificates, file_error, read_credential_file},
+    failure::{EtcdFailure, EtcdFailureKind},
     tls::{self, TlsProblem},
 };
 
 /// Keep-alive interval and timeout for connections with calls in flight; a dead peer is detected
 /// within 13 s. etcd closes connections that ping more often than every 5 s.
-const PING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3));
+const KEEP_ALIVE_TIMING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3));
 /// An etcd member that does not accept the connection within this time is skipped.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether an etcd member that has no leader should refuse our requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(super) enum NeedsLeader {
 
 /// The endpoints of etcd and the credentials for connecting to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Access {
+pub struct EtcdAccess {
     /// URLs such as `http://192.0.2.10:2379`. All must use the same scheme, `http` or `https`.
     pub endpoints: Vec<String>,
     /// The timeout for each attempt at one endpoint.
@@ -51,8 +51,8 @@ pub struct Access {
     pub password_file: Option<PathBuf>,
 }
 
-impl From<&Etcd> for Access {
-    fn from(etcd: &Etcd) -> Self {
+impl From<&EtcdSettings> for EtcdAccess {
+    fn from(etcd: &EtcdSettings) -> Self {
         Self {
             endpoints: etcd.endpoints.clone(),
             timeout: etcd.timeout,
@@ -65,10 +65,10 @@ impl From<&Etcd> for Access {
     }
 }
 
-impl Access {
+impl EtcdAccess {
     /// Returns connection settings without TLS and without authentication.
     #[must_use]
-    pub fn open(endpoints: &[String], timeout: Duration) -> Self {
+    pub fn insecure(endpoints: &[String], timeout: Duration) -> Self {
         Self { endpoints: endpoints.to_vec(), timeout, ..Self::default() }
     }
 
@@ -78,67 +78,68 @@ impl Access {
     }
 
     /// Builds the options for a connection to `url`, reading the credential files again.
-    pub(super) fn options(
+    pub(super) fn connect_options(
         &self,
         url: &str,
         leader: NeedsLeader,
-    ) -> Result<ConnectOptions, Failure> {
-        self.check()?;
-        let limit = CONNECT.min(self.timeout / 2);
+    ) -> Result<ConnectOptions, EtcdFailure> {
+        self.validate()?;
+        let connect_timeout = CONNECT_TIMEOUT.min(self.timeout / 2);
         let options = ConnectOptions::new()
             // A partitioned member must return an error instead of serving a stale watch.
             .with_require_leader(leader == NeedsLeader::Yes)
             // Time out before the call's deadline, so that a request that was never sent is not
             // mistaken for one with an unknown outcome.
-            .with_connect_timeout(limit)
-            .with_keep_alive(PING.0, PING.1)
+            .with_connect_timeout(connect_timeout)
+            .with_keep_alive(KEEP_ALIVE_TIMING.0, KEEP_ALIVE_TIMING.1)
             .with_keep_alive_while_idle(false);
         let options = match scheme(url) {
             Some(Scheme::Http) => options,
-            Some(Scheme::Https) => {
-                options.with_tls(self.certificates(url)?.options().timeout(limit))
-            }
+            Some(Scheme::Https) => options
+                .with_tls(self.load_certificates(url)?.tls_options().timeout(connect_timeout)),
             None => {
                 let form = "an endpoint looks like http://192.0.2.10:2379 or https://…";
-                return Err(Failure::new(Kind::NotEtcd, url, form));
+                return Err(EtcdFailure::new(EtcdFailureKind::NotEtcd, url, form));
             }
         };
         // Never send the password in plain text to a member that advertises an http URL although
         // our endpoints use https.
         let in_clear = self.ca_file.is_some() && scheme(url) == Some(Scheme::Http);
         match (&self.user, &self.password_file) {
-            (Some(user), Some(file)) if !in_clear => Ok(options.with_user(user, password(file)?)),
+            (Some(user), Some(file)) if !in_clear => {
+                Ok(options.with_user(user, read_password(file)?))
+            }
             _ => Ok(options),
         }
     }
 
     /// Checks that the settings are consistent and, if `url` uses `https`, that the certificate
     /// files are usable. Does not connect.
-    pub fn goes_with(&self, url: &str) -> Result<(), AccessError> {
-        self.check()?;
+    pub fn validate_for_url(&self, url: &str) -> Result<(), AccessError> {
+        self.validate()?;
         if scheme(url) == Some(Scheme::Https) {
-            self.certificates(url)?;
+            self.load_certificates(url)?;
         }
         Ok(())
     }
 
     /// Returns the user name and the password from the password file, if a user is configured.
-    pub fn login(&self) -> Result<Option<(String, String)>, AccessError> {
+    pub fn credentials(&self) -> Result<Option<(String, String)>, AccessError> {
         let both = self.user.as_ref().zip(self.password_file.as_ref());
-        both.map(|(user, file)| Ok((user.clone(), password(file)?))).transpose()
+        both.map(|(user, file)| Ok((user.clone(), read_password(file)?))).transpose()
     }
 
     /// Rejects settings that contradict each other, such as a certificate without a key.
-    fn check(&self) -> Result<(), AccessError> {
+    fn validate(&self) -> Result<(), AccessError> {
         let schemes: Vec<_> = self.endpoints.iter().filter_map(|url| scheme(url)).collect();
         if schemes.windows(2).any(|pair| pair[0] != pair[1]) {
             return Err(AccessError::MixedSchemes);
         }
         if self.cert_file.is_some() != self.key_file.is_some() {
-            return Err(AccessError::HalfIdentity);
+            return Err(AccessError::IncompleteClientCertificate);
         }
         if self.user.is_some() != self.password_file.is_some() {
-            return Err(AccessError::HalfLogin);
+            return Err(AccessError::IncompleteCredentials);
         }
         let files = self.ca_file.is_some() || self.cert_file.is_some();
         if files && schemes.first() == Some(&Scheme::Http) {
@@ -148,7 +149,7 @@ impl Access {
     }
 
     /// Reads the CA and client certificate files for a TLS connection to `url`.
-    fn certificates(&self, url: &str) -> Result<Certificates, AccessError> {
+    fn load_certificates(&self, url: &str) -> Result<Certificates, AccessError> {
         let Some(ca) = &self.ca_file else {
             return Err(AccessError::NoCa { url: url.to_owned() });
         };
@@ -156,10 +157,14 @@ impl Access {
     }
 
     /// Checks whether a TLS problem explains why `url` accepted a connection and then closed it.
-    pub(super) async fn diagnose(&self, url: &str) -> Option<TlsProblem> {
+    pub(super) async fn diagnose_tls(&self, url: &str) -> Option<TlsProblem> {
         match scheme(url)? {
-            Scheme::Https => tls::diagnose(url, self.certificates(url).ok()?.config().ok()?).await,
-            Scheme::Http => tls::is_spoken(url).await.then_some(TlsProblem::Unexpected),
+            Scheme::Https => {
+                tls::diagnose(url, self.load_certificates(url).ok()?.rustls_config().ok()?).await
+            }
+            Scheme::Http => {
+                tls::server_uses_tls(url).await.then_some(TlsProblem::ServerRequiresTls)
+            }
         }
     }
 }
@@ -177,14 +182,14 @@ fn scheme(url: &str) -> Option<Scheme> {
     url.starts_with("https://").then_some(Scheme::Https)
 }
 
-fn password(path: &Path) -> Result<String, AccessError> {
-    let what = "password file";
-    let text =
-        String::from_utf8(read(what, path)?).map_err(|_| of(what, path, FileProblem::NotUtf8))?;
+fn read_password(path: &Path) -> Result<String, AccessError> {
+    let role = "password file";
+    let text = String::from_utf8(read_credential_file(role, path)?)
+        .map_err(|_| file_error(role, path, CredentialFileProblem::NotUtf8))?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     let line = line.strip_suffix('\r').unwrap_or(line);
     if line.is_empty() || line.contains('\n') {
-        return Err(of(what, path, FileProblem::NotOneLine));
+        return Err(file_error(role, path, CredentialFileProblem::NotOneLine));
     }
     Ok(line.to_owned())
 }

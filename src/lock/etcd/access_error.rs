@@ -10,9 +10,9 @@ pub enum AccessError {
     #[error("the etcd endpoints mix http and https: use the same scheme for all of them")]
     MixedSchemes,
     #[error("a client certificate and its key go together: give both or none")]
-    HalfIdentity,
+    IncompleteClientCertificate,
     #[error("a user and a password file go together: give both or none")]
-    HalfLogin,
+    IncompleteCredentials,
     #[error("certificates are of no use with http endpoints: write https://")]
     CertificatesWithHttp,
     #[error(
@@ -20,14 +20,14 @@ pub enum AccessError {
     )]
     NoCa { url: String },
     #[error("{role} {}: {problem}", path.display())]
-    File { role: &'static str, path: PathBuf, problem: FileProblem },
+    File { role: &'static str, path: PathBuf, problem: CredentialFileProblem },
     #[error("client certificate {} and key {} do not go together ({cause})", cert.display(), key.display())]
     KeyMismatch { cert: PathBuf, key: PathBuf, cause: Box<rustls::Error> },
 }
 
 /// Why a certificate, key or password file cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum FileProblem {
+pub enum CredentialFileProblem {
     #[error("no such file")]
     Missing,
     #[error(

@@ -7,18 +7,18 @@ use std::{
 };
 
 use etcd_client::{Compare, CompareOp};
-use lockkeeper_core::lock::semaphore::Slots;
+use lockkeeper_core::lock::semaphore::GroupSemaphore;
 
-use super::{halt_leases::HaltLeases, keys::Keys, value::Seen};
+use super::{halt_leases::HaltLeases, keys::KeyLayout, value::SemaphoreSnapshot};
 
 /// The semaphores that this process wrote when it last acquired slots, by group, with their
 /// revisions. Entries may be stale; a write based on a stale entry fails its revision check.
 #[derive(Debug, Default)]
-pub(super) struct Admitted(Mutex<BTreeMap<String, (Slots, i64)>>);
+pub(super) struct AdmissionCache(Mutex<BTreeMap<String, (GroupSemaphore, i64)>>);
 
-impl Admitted {
+impl AdmissionCache {
     /// Caches the semaphores that an admission wrote at `revision`.
-    pub(super) fn keep(&self, groups: BTreeMap<String, Slots>, revision: i64) {
+    pub(super) fn insert(&self, groups: BTreeMap<String, GroupSemaphore>, revision: i64) {
         let groups = groups.into_iter().map(|(name, slots)| (name, (slots, revision)));
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(groups);
     }
@@ -27,23 +27,23 @@ impl Admitted {
     /// holder.
     pub(super) fn take(
         &self,
-        keys: &Keys,
+        keys: &KeyLayout,
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Option<Seen> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    ) -> Option<SemaphoreSnapshot> {
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let take = |group: &String| {
-            let kept = known.remove(group).filter(|(slots, _)| slots.held_by(node, nonce))?;
-            Some((group.clone(), kept))
+            let cached = cache.remove(group).filter(|(slots, _)| slots.is_held_by(node, nonce))?;
+            Some((group.clone(), cached))
         };
         let groups: BTreeMap<_, _> = groups.iter().map(take).collect::<Option<_>>()?;
         // In an etcd that was restored from a backup, another value may have this revision.
         let held =
             |group: &String| Compare::value(keys.holder(group, node), CompareOp::Equal, nonce);
-        Some(Seen {
+        Some(SemaphoreSnapshot {
             revision: groups.values().map(|(_, revision)| *revision).max()?,
-            also: groups.keys().map(held).collect(),
+            extra_guards: groups.keys().map(held).collect(),
             halt_leases: HaltLeases::default(),
             groups,
         })

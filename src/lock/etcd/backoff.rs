@@ -5,11 +5,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// The initial and maximum delay while etcd is unreachable.
-const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const RETRY_DELAY_RANGE: (Duration, Duration) =
+    (Duration::from_millis(200), Duration::from_secs(5));
 
 /// The initial and maximum delay after a write conflict. The head of the queue conflicts only with
 /// releases and administrative changes.
-const CONFLICT: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+const CONFLICT_DELAY_RANGE: (Duration, Duration) =
+    (Duration::from_millis(2), Duration::from_millis(100));
 
 /// A retry delay that doubles after each use, up to a maximum.
 pub(super) struct Backoff {
@@ -18,12 +20,12 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    pub(super) fn conflict() -> Self {
-        Self { next: CONFLICT.0, range: CONFLICT }
+    pub(super) fn for_conflicts() -> Self {
+        Self { next: CONFLICT_DELAY_RANGE.0, range: CONFLICT_DELAY_RANGE }
     }
 
-    pub(super) fn retry() -> Self {
-        Self { next: RETRY.0, range: RETRY }
+    pub(super) fn for_outages() -> Self {
+        Self { next: RETRY_DELAY_RANGE.0, range: RETRY_DELAY_RANGE }
     }
 
     pub(super) async fn pause(&mut self) {

@@ -9,46 +9,46 @@ use tokio::time::timeout;
 
 use super::{
     EtcdStore,
-    client::Call,
-    failure::Kind,
-    keys::Range,
+    client::CallKind,
+    failure::EtcdFailureKind,
+    keys::KeyRange,
     value::encode,
-    watch::{News, Watch},
+    watch::{KeyWatch, WatchEvent},
 };
 use crate::error::StoreError;
 
 /// A notification sender that does not renew its lease for this long is replaced.
-const LEASE: Duration = Duration::from_secs(25);
+const SENDER_LEASE_TTL: Duration = Duration::from_secs(25);
 /// Candidates check the election again after this long, in case their watch has died unnoticed.
-const LOOK_AGAIN: Duration = Duration::from_secs(6 * 3600);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// The lease of the elected notification sender, which proves that it won the election.
 #[derive(Clone, Copy, Debug)]
-pub struct Term(i64);
+pub struct SenderTerm(i64);
 
 impl EtcdStore {
     /// Waits until the caller, identified by `name`, is elected as the notification sender.
     /// Cancel-safe.
-    pub async fn elect(&self, name: &str) -> Result<Term, StoreError> {
+    pub async fn campaign_for_sender(&self, name: &str) -> Result<SenderTerm, StoreError> {
         let key = self.keys.sender();
-        let ranges = BTreeSet::from([Range { from: key.clone(), last: key.clone() }]);
+        let ranges = BTreeSet::from([KeyRange { from: key.clone(), last: key.clone() }]);
         loop {
-            let mut watch = Watch::on(&self.pool, &ranges, None).await?;
+            let mut watch = KeyWatch::open(&self.pool, &ranges, None).await?;
             if !self.has_sender().await? {
-                let lease = self.pool.grant(LEASE).await?;
-                let nobody = Compare::create_revision(key.as_str(), CompareOp::Equal, 0);
+                let lease = self.pool.grant_lease(SENDER_LEASE_TTL).await?;
+                let vacant = Compare::create_revision(key.as_str(), CompareOp::Equal, 0);
                 let put = TxnOp::put(key.as_str(), name, Some(PutOptions::new().with_lease(lease)));
                 if self
                     .pool
-                    .txn(Call::Write, Txn::new().when([nobody]).and_then([put]))
+                    .txn(CallKind::Write, Txn::new().when([vacant]).and_then([put]))
                     .await?
                     .succeeded()
                 {
-                    return Ok(Term(lease));
+                    return Ok(SenderTerm(lease));
                 }
             }
-            if let Ok(News::Lost(what)) = timeout(LOOK_AGAIN, watch.next()).await {
-                return Err(StoreError::Unreachable { what });
+            if let Ok(WatchEvent::Lost(message)) = timeout(RECHECK_INTERVAL, watch.next()).await {
+                return Err(StoreError::Unreachable { message });
             }
         }
     }
@@ -60,27 +60,29 @@ impl EtcdStore {
     }
 
     /// Renews the sender's lease. Returns false if its term has ended.
-    pub async fn extend(&self, term: Term) -> Result<bool, StoreError> {
-        match self.pool.keep_alive(term.0).await {
-            Ok(()) => Ok(self.pool.txn(Call::Read, self.during(term)).await?.succeeded()),
-            Err(failure) if failure.kind == Kind::LeaseGone => Ok(false),
+    pub async fn renew_term(&self, term: SenderTerm) -> Result<bool, StoreError> {
+        match self.pool.renew_lease(term.0).await {
+            Ok(()) => {
+                Ok(self.pool.txn(CallKind::Read, self.txn_guarded_by_term(term)).await?.succeeded())
+            }
+            Err(failure) if failure.kind == EtcdFailureKind::LeaseGone => Ok(false),
             Err(failure) => Err(failure.into()),
         }
     }
 
     /// Reads the fleet's outbox of notifications.
     pub async fn outbox(&self) -> Result<Outbox, StoreError> {
-        Ok(self.value(&self.keys.outbox()).await?.unwrap_or_default())
+        Ok(self.get_json_lenient(&self.keys.outbox()).await?.unwrap_or_default())
     }
 
     /// Replaces the notification outbox, unless the sender's term has ended.
-    pub async fn keep_outbox(&self, term: Term, outbox: &Outbox) -> Result<(), StoreError> {
+    pub async fn save_outbox(&self, term: SenderTerm, outbox: &Outbox) -> Result<(), StoreError> {
         let put = TxnOp::put(self.keys.outbox(), encode(outbox)?, None);
-        self.pool.txn(Call::Write, self.during(term).and_then([put])).await?;
+        self.pool.txn(CallKind::Write, self.txn_guarded_by_term(term).and_then([put])).await?;
         Ok(())
     }
 
-    fn during(&self, term: Term) -> Txn {
+    fn txn_guarded_by_term(&self, term: SenderTerm) -> Txn {
         Txn::new().when([Compare::lease(self.keys.sender(), CompareOp::Equal, term.0)])
     }
 }

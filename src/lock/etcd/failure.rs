@@ -17,170 +17,193 @@ use crate::error::StoreError;
 
 /// A failed etcd call, to one endpoint or to all of them.
 #[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) kind: Kind,
+pub(super) struct EtcdFailure {
+    pub(super) kind: EtcdFailureKind,
     /// The etcd endpoint and a short cause.
-    pub(super) what: String,
+    pub(super) message: String,
     /// The peer accepted the connection and closed it without a response.
-    pub(super) closed: bool,
+    pub(super) closed_by_peer: bool,
     /// The error came from etcd itself, so a member is running and responding.
-    pub(super) answered: bool,
+    pub(super) from_etcd: bool,
 }
 
 /// The class of a failed etcd call, which determines whether and where to retry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum EtcdFailureKind {
     /// The request had no effect: the connection failed, or etcd rejected it before proposing it.
     NotSent,
     /// A write may have been committed, or may still commit later.
-    Unknown,
+    OutcomeUnknown,
     /// The server is not etcd v3, or the endpoint URL is invalid.
     NotEtcd,
     /// No request was sent, because a local setting or credential file is wrong.
-    Ours,
+    Misconfigured,
     /// etcd refuses access or does not understand the request. Other members would do the same.
     Denied,
     /// The TLS handshake failed, because the server or client certificate was not accepted.
-    Untrusted,
+    TlsRejected,
     /// The connection is not authenticated or not authorized. Auth tokens expire, are lost with a
     /// member, and are of no use before authentication is enabled.
-    Stranger,
+    Unauthorized,
     /// The lease in the request has expired or was revoked.
     LeaseGone,
 }
 
-impl Kind {
+impl EtcdFailureKind {
     /// Returns whether a new connection, with freshly read credentials, might succeed.
-    pub(super) fn is_of_connection(self) -> bool {
-        matches!(self, Self::Untrusted | Self::Stranger)
+    pub(super) fn needs_reconnect(self) -> bool {
+        matches!(self, Self::TlsRejected | Self::Unauthorized)
     }
 }
 
-impl Failure {
-    pub(super) fn new(kind: Kind, url: &str, cause: &str) -> Self {
-        Self { kind, what: format!("{url}: {cause}"), closed: false, answered: false }
+impl EtcdFailure {
+    pub(super) fn new(kind: EtcdFailureKind, url: &str, cause: &str) -> Self {
+        Self { kind, message: format!("{url}: {cause}"), closed_by_peer: false, from_etcd: false }
     }
 
     /// Returns whether the error came from etcd itself and contains `text`.
-    pub(super) fn says(&self, words: &str) -> bool {
-        self.answered && self.what.contains(words)
+    pub(super) fn is_etcd_error(&self, text: &str) -> bool {
+        self.from_etcd && self.message.contains(text)
     }
 
     /// Returns whether the endpoint appears to be down. Any response shows that it is up, and a
     /// failed DNS lookup proves nothing either way.
-    pub(super) fn is_silence(&self) -> bool {
-        matches!(self.kind, Kind::NotSent | Kind::Unknown)
-            && !self.answered
-            && !self.what.contains("failed to lookup address")
+    pub(super) fn is_endpoint_down(&self) -> bool {
+        matches!(self.kind, EtcdFailureKind::NotSent | EtcdFailureKind::OutcomeUnknown)
+            && !self.from_etcd
+            && !self.message.contains("failed to lookup address")
     }
 
     /// Creates the failure for a call that got no response before its deadline.
-    pub(super) fn late(url: &str, deadline: Duration) -> Self {
+    pub(super) fn timed_out(url: &str, deadline: Duration) -> Self {
         let deadline = text::duration(deadline, Precision::Exact);
-        Self::new(Kind::Unknown, url, &format!("no answer within {deadline}"))
+        Self::new(EtcdFailureKind::OutcomeUnknown, url, &format!("no answer within {deadline}"))
     }
 
     /// Classifies an error from `etcd_client`.
-    pub(super) fn of(url: &str, error: &Error) -> Self {
+    pub(super) fn from_client_error(url: &str, error: &Error) -> Self {
         let (kind, cause) = match error {
-            Error::GRpcStatus(status) => of_status(status),
-            Error::InvalidArgs(what) => (Kind::NotEtcd, what.clone()),
-            Error::InvalidUri(what) => (Kind::NotEtcd, format!("not a URL ({what})")),
-            Error::LeaseKeepAliveError(what) => (Kind::LeaseGone, what.clone()),
+            Error::GRpcStatus(status) => classify_status(status),
+            Error::InvalidArgs(message) => (EtcdFailureKind::NotEtcd, message.clone()),
+            Error::InvalidUri(message) => {
+                (EtcdFailureKind::NotEtcd, format!("not a URL ({message})"))
+            }
+            Error::LeaseKeepAliveError(message) => (EtcdFailureKind::LeaseGone, message.clone()),
             // etcd before 3.5 also reports an invalid auth token as a watch error.
-            Error::WatchError(what) if is_stranger(what) => (Kind::Stranger, what.clone()),
-            other => (Kind::Unknown, root_cause(other)),
+            Error::WatchError(message) if is_auth_error(message) => {
+                (EtcdFailureKind::Unauthorized, message.clone())
+            }
+            other => (EtcdFailureKind::OutcomeUnknown, root_cause(other)),
         };
-        let own_words = |status: &Status| status.source().is_none() && kind != Kind::NotEtcd;
-        let answered = matches!(error, Error::GRpcStatus(status) if own_words(status));
-        Self { closed: is_hang_up(error), answered, ..Self::new(kind, url, &cause) }
+        let is_from_etcd =
+            |status: &Status| status.source().is_none() && kind != EtcdFailureKind::NotEtcd;
+        let from_etcd = matches!(error, Error::GRpcStatus(status) if is_from_etcd(status));
+        Self { closed_by_peer: is_closed_by_peer(error), from_etcd, ..Self::new(kind, url, &cause) }
     }
 
     /// Combines the failures of all endpoints that were tried into one.
-    pub(super) fn all(failures: &[Self]) -> Self {
-        let unusable = |f: &Self| matches!(f.kind, Kind::NotEtcd | Kind::Untrusted);
+    pub(super) fn combine(failures: &[Self]) -> Self {
+        let unusable =
+            |f: &Self| matches!(f.kind, EtcdFailureKind::NotEtcd | EtcdFailureKind::TlsRejected);
         let kind = if failures.iter().all(unusable) {
-            Kind::NotEtcd
-        } else if failures.iter().any(|f| f.kind == Kind::Unknown) {
-            Kind::Unknown
+            EtcdFailureKind::NotEtcd
+        } else if failures.iter().any(|f| f.kind == EtcdFailureKind::OutcomeUnknown) {
+            EtcdFailureKind::OutcomeUnknown
         } else {
-            Kind::NotSent
+            EtcdFailureKind::NotSent
         };
-        let mut what = String::new();
+        let mut message = String::new();
         for failure in failures {
-            let gap = if what.is_empty() { "" } else { "; " };
-            let _ = write!(what, "{gap}{}", failure.what);
+            let separator = if message.is_empty() { "" } else { "; " };
+            let _ = write!(message, "{separator}{}", failure.message);
         }
-        Self { kind, what, closed: false, answered: failures.iter().any(|f| f.answered) }
+        Self {
+            kind,
+            message,
+            closed_by_peer: false,
+            from_etcd: failures.iter().any(|f| f.from_etcd),
+        }
     }
 }
 
-impl From<AccessError> for Failure {
+impl From<AccessError> for EtcdFailure {
     fn from(error: AccessError) -> Self {
-        Self { kind: Kind::Ours, what: error.to_string(), closed: false, answered: false }
-    }
-}
-
-impl From<Failure> for StoreError {
-    fn from(failure: Failure) -> Self {
-        let what = failure.what;
-        match failure.kind {
-            Kind::NotSent | Kind::Unknown | Kind::LeaseGone => Self::Unreachable { what },
-            Kind::NotEtcd | Kind::Ours | Kind::Denied | Kind::Untrusted | Kind::Stranger => {
-                Self::Unusable { what }
-            }
+        Self {
+            kind: EtcdFailureKind::Misconfigured,
+            message: error.to_string(),
+            closed_by_peer: false,
+            from_etcd: false,
         }
     }
 }
 
-fn of_status(status: &Status) -> (Kind, String) {
-    if let Some(error) = status.source() {
-        return of_transport(status, error);
+impl From<EtcdFailure> for StoreError {
+    fn from(failure: EtcdFailure) -> Self {
+        let message = failure.message;
+        match failure.kind {
+            EtcdFailureKind::NotSent
+            | EtcdFailureKind::OutcomeUnknown
+            | EtcdFailureKind::LeaseGone => Self::Unreachable { message },
+            EtcdFailureKind::NotEtcd
+            | EtcdFailureKind::Misconfigured
+            | EtcdFailureKind::Denied
+            | EtcdFailureKind::TlsRejected
+            | EtcdFailureKind::Unauthorized => Self::Unusable { message },
+        }
     }
-    let said = status.message();
-    let said = said.strip_prefix("etcdserver: ").or(said.strip_prefix("auth: ")).unwrap_or(said);
+}
+
+fn classify_status(status: &Status) -> (EtcdFailureKind, String) {
+    if let Some(error) = status.source() {
+        return classify_transport_error(status, error);
+    }
+    let message = status.message();
+    let message =
+        message.strip_prefix("etcdserver: ").or(message.strip_prefix("auth: ")).unwrap_or(message);
     let kind = match status.code() {
-        _ if turned_away(said) => Kind::NotSent,
-        Code::Unauthenticated | Code::PermissionDenied => Kind::Stranger,
-        _ if is_stranger(said) => Kind::Stranger,
-        Code::NotFound if said.contains("lease not found") => Kind::LeaseGone,
+        _ if is_rejected_before_proposal(message) => EtcdFailureKind::NotSent,
+        Code::Unauthenticated | Code::PermissionDenied => EtcdFailureKind::Unauthorized,
+        _ if is_auth_error(message) => EtcdFailureKind::Unauthorized,
+        Code::NotFound if message.contains("lease not found") => EtcdFailureKind::LeaseGone,
         Code::InvalidArgument
         | Code::FailedPrecondition
         | Code::OutOfRange
         | Code::AlreadyExists
-        | Code::NotFound => Kind::Denied,
-        Code::Unimplemented => return (Kind::NotEtcd, not_etcd(said)),
-        _ if said.contains("grpc-status") => return (Kind::NotEtcd, not_etcd(said)),
-        _ => Kind::Unknown,
+        | Code::NotFound => EtcdFailureKind::Denied,
+        Code::Unimplemented => return (EtcdFailureKind::NotEtcd, not_etcd_message(message)),
+        _ if message.contains("grpc-status") => {
+            return (EtcdFailureKind::NotEtcd, not_etcd_message(message));
+        }
+        _ => EtcdFailureKind::OutcomeUnknown,
     };
-    (kind, with_advice(said))
+    (kind, with_advice(message))
 }
 
 /// etcd's error text for an authenticated user who lacks a permission.
-pub(super) const DENIED: &str = "permission denied";
+pub(super) const PERMISSION_DENIED: &str = "permission denied";
 /// etcd's error text when a partitioned member gets a request that requires a leader. This check
 /// comes before authentication.
 pub(super) const NO_LEADER: &str = "no leader";
 /// etcd's error text for most requests to a learner (a non-voting member).
-pub(super) const LEARNER: &str = "not supported for learner";
+pub(super) const UNSUPPORTED_ON_LEARNER: &str = "not supported for learner";
 
 /// Returns whether etcd's error means an invalid, outdated or missing auth token, or a user without
 /// the required role.
-fn is_stranger(said: &str) -> bool {
-    ["invalid auth token", "revision of auth store is old", "user name is empty", DENIED]
+fn is_auth_error(message: &str) -> bool {
+    ["invalid auth token", "revision of auth store is old", "user name is empty", PERMISSION_DENIED]
         .iter()
-        .any(|words| said.contains(words))
+        .any(|text| message.contains(text))
 }
 
 /// Returns whether etcd refused a login because authentication is not enabled.
-pub(super) fn is_without_users(error: &Error) -> bool {
+pub(super) fn is_auth_disabled(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message().ends_with("authentication is not enabled"))
 }
 
 /// Returns whether the peer accepted the connection and then closed it.
-fn is_hang_up(error: &Error) -> bool {
+fn is_closed_by_peer(error: &Error) -> bool {
     let Error::GRpcStatus(status) = error else { return false };
-    let never_there = |error: &(dyn StdError + 'static)| {
+    let never_connected = |error: &(dyn StdError + 'static)| {
         let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
         matches!(
             kind,
@@ -192,11 +215,11 @@ fn is_hang_up(error: &Error) -> bool {
             )
         )
     };
-    status.source().is_some_and(|error| !chain(error).any(never_there))
+    status.source().is_some_and(|error| !error_chain(error).any(never_connected))
 }
 
 /// Returns whether the connection broke or was never established.
-pub(super) fn is_broken(error: &Error) -> bool {
+pub(super) fn is_connection_broken(error: &Error) -> bool {
     match error {
         Error::GRpcStatus(status) => status.source().is_some(),
         Error::TransportError(_) | Error::IoError(_) => true,
@@ -205,64 +228,68 @@ pub(super) fn is_broken(error: &Error) -> bool {
 }
 
 /// Appends a hint to those etcd error messages that are unclear by themselves.
-fn with_advice(said: &str) -> String {
-    let advice = match said {
-        DENIED => "this user lacks a role for lockkeeper's keys",
+fn with_advice(message: &str) -> String {
+    let advice = match message {
+        PERMISSION_DENIED => "this user lacks a role for lockkeeper's keys",
         "user name is empty" => {
             "etcd wants a user: give user and password, or a certificate with its name"
         }
         "authentication failed, invalid user ID or password" => {
             "etcd knows no such user with this password"
         }
-        _ => return said.to_owned(),
+        _ => return message.to_owned(),
     };
-    format!("{said} ({advice})")
+    format!("{message} ({advice})")
 }
 
 /// Returns whether etcd rejected the request before proposing it to Raft (see etcd's
 /// `rpctypes/error.go`, 3.3 to 3.5).
-fn turned_away(said: &str) -> bool {
-    [NO_LEADER, "not capable", "too many requests", "mvcc: database space exceeded"].contains(&said)
-        || said.contains(LEARNER)
+fn is_rejected_before_proposal(message: &str) -> bool {
+    [NO_LEADER, "not capable", "too many requests", "mvcc: database space exceeded"]
+        .contains(&message)
+        || message.contains(UNSUPPORTED_ON_LEARNER)
 }
 
-fn of_transport(status: &Status, error: &(dyn StdError + 'static)) -> (Kind, String) {
-    if let Some(why) = chain(error).find_map(tls::refusal) {
-        return (Kind::Untrusted, why.to_string());
+fn classify_transport_error(
+    status: &Status,
+    error: &(dyn StdError + 'static),
+) -> (EtcdFailureKind, String) {
+    if let Some(why) = error_chain(error).find_map(tls::classify_tls_error) {
+        return (EtcdFailureKind::TlsRejected, why.to_string());
     }
     let mut cause = root_cause(error);
     if cause.contains("HTTP/2 was not negotiated") {
-        return (Kind::NotEtcd, not_etcd(&cause));
+        return (EtcdFailureKind::NotEtcd, not_etcd_message(&cause));
     }
-    if chain(error).any(<dyn StdError>::is::<tonic::ConnectError>) {
-        if chain(error).any(is_cut_handshake) {
+    if error_chain(error).any(<dyn StdError>::is::<tonic::ConnectError>) {
+        if error_chain(error).any(is_handshake_aborted) {
             cause += " (does it speak TLS?)";
         }
-        return (Kind::NotSent, cause);
+        return (EtcdFailureKind::NotSent, cause);
     }
     // Our HTTP/2 layer found that the peer does not speak HTTP/2. A peer that just disconnects, or
     // closes the HTTP/2 session cleanly, produces a different message.
     if status.code() == Code::Internal && cause.contains("connection error detected") {
-        return (Kind::NotEtcd, not_etcd(&cause));
+        return (EtcdFailureKind::NotEtcd, not_etcd_message(&cause));
     }
-    (Kind::Unknown, cause)
+    (EtcdFailureKind::OutcomeUnknown, cause)
 }
 
 /// Returns whether the peer closed the connection during the TLS handshake, as an etcd without TLS
 /// or one that is shutting down does. If the peer had unread data, the close arrives as a reset.
-fn is_cut_handshake(error: &(dyn StdError + 'static)) -> bool {
+fn is_handshake_aborted(error: &(dyn StdError + 'static)) -> bool {
     let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     matches!(kind, Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset))
 }
 
-fn not_etcd(cause: &str) -> String {
+fn not_etcd_message(cause: &str) -> String {
     format!("the server is not etcd ({cause})")
 }
 
 /// Returns the text of the innermost error, such as "connection refused", without the layers that
 /// wrap it.
 fn root_cause(error: &(dyn StdError + 'static)) -> String {
-    let Some(root) = chain(error).last() else { return String::new() };
+    let Some(root) = error_chain(error).last() else { return String::new() };
     let text = root.to_string();
     let text = text.split(" (os error ").next().unwrap_or_default();
     let mut chars = text.chars();
@@ -272,7 +299,7 @@ fn root_cause(error: &(dyn StdError + 'static)) -> String {
     }
 }
 
-fn chain<'a>(
+fn error_chain<'a>(
     error: &'a (dyn StdError + 'static),
 ) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     let mut next = Some(error);
@@ -287,30 +314,54 @@ fn chain<'a>(
 mod tests {
     use super::*;
 
-    fn kind_of(code: Code, message: &str) -> Kind {
-        Failure::of("u", &Error::GRpcStatus(Status::new(code, message))).kind
+    fn kind_of(code: Code, message: &str) -> EtcdFailureKind {
+        EtcdFailure::from_client_error("u", &Error::GRpcStatus(Status::new(code, message))).kind
     }
 
     #[test]
-    fn answers_of_etcd_are_sorted_by_what_they_let_us_conclude() {
+    fn etcd_errors_map_to_failure_kinds() {
         let table = [
-            (Code::Unavailable, "etcdserver: no leader", Kind::NotSent),
-            (Code::Unavailable, "etcdserver: rpc not supported for learner", Kind::NotSent),
-            (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded", Kind::NotSent),
-            (Code::Unavailable, "etcdserver: request timed out", Kind::Unknown),
-            (Code::Unavailable, "etcdserver: leader changed", Kind::Unknown),
-            (Code::NotFound, "etcdserver: requested lease not found", Kind::LeaseGone),
-            (Code::PermissionDenied, "etcdserver: permission denied", Kind::Stranger),
-            (Code::Unknown, "auth: permission denied", Kind::Stranger),
-            (Code::Unknown, "auth: user name is empty", Kind::Stranger),
-            (Code::InvalidArgument, "etcdserver: user name is empty", Kind::Stranger),
-            (Code::Unauthenticated, "etcdserver: invalid auth token", Kind::Stranger),
-            (Code::InvalidArgument, "etcdserver: revision of auth store is old", Kind::Stranger),
-            (Code::Unimplemented, "unknown service etcdserverpb.KV", Kind::NotEtcd),
+            (Code::Unavailable, "etcdserver: no leader", EtcdFailureKind::NotSent),
+            (
+                Code::Unavailable,
+                "etcdserver: rpc not supported for learner",
+                EtcdFailureKind::NotSent,
+            ),
+            (
+                Code::ResourceExhausted,
+                "etcdserver: mvcc: database space exceeded",
+                EtcdFailureKind::NotSent,
+            ),
+            (Code::Unavailable, "etcdserver: request timed out", EtcdFailureKind::OutcomeUnknown),
+            (Code::Unavailable, "etcdserver: leader changed", EtcdFailureKind::OutcomeUnknown),
+            (Code::NotFound, "etcdserver: requested lease not found", EtcdFailureKind::LeaseGone),
+            (
+                Code::PermissionDenied,
+                "etcdserver: permission denied",
+                EtcdFailureKind::Unauthorized,
+            ),
+            (Code::Unknown, "auth: permission denied", EtcdFailureKind::Unauthorized),
+            (Code::Unknown, "auth: user name is empty", EtcdFailureKind::Unauthorized),
+            (
+                Code::InvalidArgument,
+                "etcdserver: user name is empty",
+                EtcdFailureKind::Unauthorized,
+            ),
+            (
+                Code::Unauthenticated,
+                "etcdserver: invalid auth token",
+                EtcdFailureKind::Unauthorized,
+            ),
+            (
+                Code::InvalidArgument,
+                "etcdserver: revision of auth store is old",
+                EtcdFailureKind::Unauthorized,
+            ),
+            (Code::Unimplemented, "unknown service etcdserverpb.KV", EtcdFailureKind::NotEtcd),
             (
                 Code::Unknown,
                 "grpc-status header missing, mapped from HTTP status code 301",
-                Kind::NotEtcd,
+                EtcdFailureKind::NotEtcd,
             ),
         ];
         for (code, message, kind) in table {
@@ -319,22 +370,31 @@ mod tests {
     }
 
     #[test]
-    fn one_endpoint_that_may_come_back_outweighs_others_that_are_not_etcd() {
-        let of = |kinds: &[Kind]| {
-            let failures: Vec<_> = kinds.iter().map(|k| Failure::new(*k, "u", "x")).collect();
-            Failure::all(&failures).kind
+    fn combined_failure_is_retryable_if_any_endpoint_may_recover() {
+        let combined_kind = |kinds: &[EtcdFailureKind]| {
+            let failures: Vec<_> = kinds.iter().map(|k| EtcdFailure::new(*k, "u", "x")).collect();
+            EtcdFailure::combine(&failures).kind
         };
-        assert_eq!(of(&[Kind::NotEtcd, Kind::NotEtcd]), Kind::NotEtcd);
-        assert_eq!(of(&[Kind::NotEtcd, Kind::NotSent]), Kind::NotSent);
-        assert_eq!(of(&[Kind::NotSent, Kind::Unknown]), Kind::Unknown);
+        assert_eq!(
+            combined_kind(&[EtcdFailureKind::NotEtcd, EtcdFailureKind::NotEtcd]),
+            EtcdFailureKind::NotEtcd
+        );
+        assert_eq!(
+            combined_kind(&[EtcdFailureKind::NotEtcd, EtcdFailureKind::NotSent]),
+            EtcdFailureKind::NotSent
+        );
+        assert_eq!(
+            combined_kind(&[EtcdFailureKind::NotSent, EtcdFailureKind::OutcomeUnknown]),
+            EtcdFailureKind::OutcomeUnknown
+        );
     }
 
     #[test]
-    fn several_causes_are_told_in_one_line() {
-        let both = Failure::all(&[
-            Failure::new(Kind::NotSent, "http://a", "connection refused"),
-            Failure::late("http://b", Duration::from_secs(5)),
+    fn combined_failure_lists_all_causes_on_one_line() {
+        let both = EtcdFailure::combine(&[
+            EtcdFailure::new(EtcdFailureKind::NotSent, "http://a", "connection refused"),
+            EtcdFailure::timed_out("http://b", Duration::from_secs(5)),
         ]);
-        assert_eq!(both.what, "http://a: connection refused; http://b: no answer within 5s");
+        assert_eq!(both.message, "http://a: connection refused; http://b: no answer within 5s");
     }
 }

@@ -7,65 +7,65 @@ use std::{
 };
 
 use etcd_client::{GetOptions, GetResponse, KeyValue, Txn, TxnOp};
-use lockkeeper_core::fleet::listed::Store;
+use lockkeeper_core::fleet::balancer_list::StoreVersion;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    access::Access,
-    client::{Call, Pool},
-    keys::Range,
-    look::as_get,
-    watch::{News, Watch},
+    access::EtcdAccess,
+    client::{CallKind, EndpointPool},
+    keys::KeyRange,
+    snapshot::as_get,
+    watch::{KeyWatch, WatchEvent},
 };
 use crate::error::StoreError;
 
 /// The keys are read again after this long, even if the watch reports no change.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A consistent snapshot of etcd keys and their values.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct KeySnapshot {
     /// The id and revision of the etcd cluster from which the keys were read.
-    pub store: Store,
+    pub store: StoreVersion,
     pub keys: BTreeMap<String, String>,
 }
 
 /// Reads a set of etcd keys and watches them for changes.
-pub struct Feed {
-    pool: Pool,
-    watch: Option<Watch>,
+pub struct KeyFeed {
+    pool: EndpointPool,
+    watch: Option<KeyWatch>,
 }
 
-impl Feed {
+impl KeyFeed {
     /// Creates a feed of etcd keys. Does not connect yet.
     #[must_use]
-    pub fn new(access: &Access) -> Self {
-        Self { pool: Pool::new(access), watch: None }
+    pub fn new(access: &EtcdAccess) -> Self {
+        Self { pool: EndpointPool::new(access), watch: None }
     }
 
     /// Returns a consistent snapshot of the keys in `roots` and all keys below them. Any later
     /// change wakes [`KeyFeed::changed`].
-    pub async fn read(&mut self, tops: &BTreeSet<String>) -> Result<Found, StoreError> {
-        let ranges = tops.iter().map(|top| around(top)).collect();
-        if !self.watch.as_ref().is_some_and(|watch| watch.is_on(&ranges)) {
-            self.watch = Some(Watch::on(&self.pool, &ranges, self.watch.take()).await?);
+    pub async fn read(&mut self, roots: &BTreeSet<String>) -> Result<KeySnapshot, StoreError> {
+        let ranges = roots.iter().map(|root| subtree_range(root)).collect();
+        if !self.watch.as_ref().is_some_and(|watch| watch.covers(&ranges)) {
+            self.watch = Some(KeyWatch::open(&self.pool, &ranges, self.watch.take()).await?);
         }
-        let reads = tops.iter().flat_map(|top| {
+        let reads = roots.iter().flat_map(|root| {
             let below = GetOptions::new().with_prefix();
-            [TxnOp::get(top.as_str(), None), TxnOp::get(format!("{top}/"), Some(below))]
+            [TxnOp::get(root.as_str(), None), TxnOp::get(format!("{root}/"), Some(below))]
         });
         let reads: Vec<_> = reads.collect();
-        let wanted = reads.len();
-        let answer = self.pool.txn(Call::Read, Txn::new().and_then(reads)).await?;
-        let answers = answer.op_responses();
-        if answers.len() != wanted {
-            let what = "etcd sent an incomplete response".to_owned();
-            return Err(StoreError::Unreachable { what });
+        let expected = reads.len();
+        let response = self.pool.txn(CallKind::Read, Txn::new().and_then(reads)).await?;
+        let responses = response.op_responses();
+        if responses.len() != expected {
+            let message = "etcd sent an incomplete response".to_owned();
+            return Err(StoreError::Unreachable { message });
         }
-        let found = answers.iter().filter_map(as_get).flat_map(GetResponse::kvs);
+        let found = responses.iter().filter_map(as_get).flat_map(GetResponse::kvs);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok(Found {
-            store: answer.header().map_or_else(Store::default, |header| Store {
+        Ok(KeySnapshot {
+            store: response.header().map_or_else(StoreVersion::default, |header| StoreVersion {
                 cluster: header.cluster_id(),
                 revision: header.revision(),
             }),
@@ -75,13 +75,13 @@ impl Feed {
 
     /// Waits until the keys may have changed since the last read. Cancel-safe.
     pub async fn changed(&mut self) {
-        let Some(watch) = &mut self.watch else { return sleep(LOOK_AGAIN).await };
-        match timeout(LOOK_AGAIN, watch.next()).await {
-            Ok(News::Changes(_)) | Err(_) => {}
-            Ok(News::Lost(why)) => {
+        let Some(watch) = &mut self.watch else { return sleep(REFRESH_INTERVAL).await };
+        match timeout(REFRESH_INTERVAL, watch.next()).await {
+            Ok(WatchEvent::Changes(_)) | Err(_) => {}
+            Ok(WatchEvent::Lost(why)) => {
                 tracing::debug!(why, "the etcd watch was lost: reopening it");
                 self.watch = None;
-                self.pool.pass_over();
+                self.pool.prefer_next_endpoint();
             }
         }
     }
@@ -89,7 +89,7 @@ impl Feed {
 
 /// Returns a range that covers `root` and all keys below it. The range includes a few unrelated
 /// keys, which is harmless for a watch.
-fn around(top: &str) -> Range {
+fn subtree_range(root: &str) -> KeyRange {
     // '0' is the byte after '/'.
-    Range { from: top.to_owned(), last: format!("{top}0") }
+    KeyRange { from: root.to_owned(), last: format!("{root}0") }
 }

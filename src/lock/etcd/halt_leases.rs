@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use etcd_client::{GetOptions, GetResponse, PutOptions, TxnOp};
-use lockkeeper_core::lock::semaphore::{Halt, Slots};
+use lockkeeper_core::lock::semaphore::{GroupSemaphore, Halt};
 
-use super::keys::Keys;
+use super::keys::KeyLayout;
 
 /// The lease ids of timed halts, by etcd key.
 #[derive(Debug, Default)]
@@ -17,19 +17,24 @@ pub(super) struct HaltLeases(BTreeMap<String, i64>);
 
 impl HaltLeases {
     /// Returns the etcd operation that reads the halt keys of `group`.
-    pub(super) fn read(keys: &Keys, group: &str, options: GetOptions) -> TxnOp {
+    pub(super) fn read_op(keys: &KeyLayout, group: &str, options: GetOptions) -> TxnOp {
         TxnOp::get(keys.halt(group), Some(options.with_prefix()))
     }
 
     /// Records the halt leases in the response to [`Self::read_op`].
-    pub(super) fn add(&mut self, response: &GetResponse) {
+    pub(super) fn add_from_response(&mut self, response: &GetResponse) {
         let found = response.kvs().iter();
         self.0.extend(found.map(|kv| (String::from_utf8_lossy(kv.key()).into_owned(), kv.lease())));
     }
 
     /// Returns `slots` without the halts whose lease has expired.
-    pub(super) fn unexpired(&self, keys: &Keys, group: &str, slots: &Slots) -> Slots {
-        let slots = slots.effective(self.0.contains_key(&keys.halt(group)));
+    pub(super) fn without_expired_halts(
+        &self,
+        keys: &KeyLayout,
+        group: &str,
+        slots: &GroupSemaphore,
+    ) -> GroupSemaphore {
+        let slots = slots.without_expired_halts(self.0.contains_key(&keys.halt(group)));
         let timed = timed_halts(keys, group, &slots);
         slots.retain_halts(|halt| {
             timed.iter().all(|(key, other)| *other != halt || self.0.contains_key(key))
@@ -38,11 +43,11 @@ impl HaltLeases {
 
     /// Returns the writes that put each timed halt in `after` under its proper key. A halt that is
     /// not in `before` gets `new_lease`.
-    pub(super) fn writes(
+    pub(super) fn write_ops(
         &self,
-        keys: &Keys,
+        keys: &KeyLayout,
         group: &str,
-        (before, after): (&Slots, &Slots),
+        (before, after): (&GroupSemaphore, &GroupSemaphore),
         new_lease: Option<i64>,
     ) -> Vec<TxnOp> {
         let before = timed_halts(keys, group, before);
@@ -59,12 +64,16 @@ impl HaltLeases {
 }
 
 /// Returns the halts that have a time limit, each with its etcd key.
-fn timed_halts<'a>(keys: &Keys, group: &str, slots: &'a Slots) -> Vec<(String, &'a Halt)> {
+fn timed_halts<'a>(
+    keys: &KeyLayout,
+    group: &str,
+    slots: &'a GroupSemaphore,
+) -> Vec<(String, &'a Halt)> {
     let longest = keys.halt(group);
     let timed = slots.halts().filter_map(|halt| Some((halt.expires?, halt))).enumerate();
     timed
-        .map(|(place, (end, halt))| {
-            (if place == 0 { longest.clone() } else { format!("{longest}/{end}") }, halt)
+        .map(|(index, (end, halt))| {
+            (if index == 0 { longest.clone() } else { format!("{longest}/{end}") }, halt)
         })
         .collect()
 }

@@ -1,39 +1,39 @@
 //! The layout of lockkeeper's keys in etcd.
 
-use lockkeeper_core::lock::turn::Awaited;
+use lockkeeper_core::lock::turn::WatchTarget;
 
 /// Builds the etcd key names for one fleet.
 #[derive(Clone, Debug)]
-pub(super) struct Keys {
+pub(super) struct KeyLayout {
     prefix: String,
 }
 
 /// An inclusive range of etcd keys that one watch covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Range {
+pub(super) struct KeyRange {
     pub(super) from: String,
     pub(super) last: String,
 }
 
-impl Range {
-    fn one(key: String) -> Self {
+impl KeyRange {
+    fn single(key: String) -> Self {
         Self { from: key.clone(), last: key }
     }
 }
 
-impl Keys {
+impl KeyLayout {
     pub(super) fn new(prefix: &str) -> Self {
         Self { prefix: prefix.trim_end_matches('/').to_owned() }
     }
 
     /// Returns the key prefix of all lock groups.
-    pub(super) fn groups(&self) -> String {
+    pub(super) fn groups_prefix(&self) -> String {
         format!("{}/groups/", self.prefix)
     }
 
     /// Returns the name of the lock group that `key` belongs to.
-    pub(super) fn group_of<'a>(&self, key: &'a str) -> Option<&'a str> {
-        key.strip_prefix(&self.groups())?.split_once('/').map(|(group, _)| group)
+    pub(super) fn group_from_key<'a>(&self, key: &'a str) -> Option<&'a str> {
+        key.strip_prefix(&self.groups_prefix())?.split_once('/').map(|(group, _)| group)
     }
 
     /// Returns the key of a group's semaphore. It has no lease, so that it survives the holder's
@@ -55,17 +55,17 @@ impl Keys {
     }
 
     /// Returns the key prefix of all tickets in a group's queue.
-    pub(super) fn queue(&self, group: &str) -> String {
+    pub(super) fn queue_prefix(&self, group: &str) -> String {
         self.in_group(group, "queue/")
     }
 
     /// Returns the key of a node's queue ticket. The waiter keeps the key's lease alive.
     pub(super) fn ticket(&self, group: &str, node: &str) -> String {
-        self.in_group(group, &format!("queue/{}", segment(node)))
+        self.in_group(group, &format!("queue/{}", encode_node_id(node)))
     }
 
     /// Returns the key that stores the create revision of the most recently admitted ticket.
-    pub(super) fn served(&self, group: &str) -> String {
+    pub(super) fn last_admitted(&self, group: &str) -> String {
         self.in_group(group, "served")
     }
 
@@ -73,32 +73,32 @@ impl Keys {
     /// fencing token; the semaphore's own revision is unsuitable, because it changes when other
     /// holders come and go.
     pub(super) fn holder(&self, group: &str, node: &str) -> String {
-        self.in_group(group, &format!("holder/{}", segment(node)))
+        self.in_group(group, &format!("holder/{}", encode_node_id(node)))
     }
 
     /// Returns the key prefix of a group's history entries.
-    pub(super) fn history(&self, group: &str) -> String {
+    pub(super) fn history_prefix(&self, group: &str) -> String {
         self.in_group(group, "history/")
     }
 
     /// Returns the key of the history entry for a change that is based on a read at `revision`.
-    pub(super) fn entry(&self, group: &str, revision: i64) -> String {
+    pub(super) fn history_entry(&self, group: &str, revision: i64) -> String {
         self.in_group(group, &format!("history/{revision:020}"))
     }
 
     /// Returns the key prefix of the package lists that a group's canaries have verified.
-    pub(super) fn all_verified(&self, group: &str) -> String {
+    pub(super) fn verified_prefix(&self, group: &str) -> String {
         self.in_group(group, "verified/")
     }
 
     /// Returns the key of the package list that `node` has verified. It has no lease, so it stays
     /// valid while the node is down.
     pub(super) fn verified(&self, group: &str, node: &str) -> String {
-        self.in_group(group, &format!("verified/{}", segment(node)))
+        self.in_group(group, &format!("verified/{}", encode_node_id(node)))
     }
 
     /// Returns the key prefix of all node status records.
-    pub(super) fn nodes(&self) -> String {
+    pub(super) fn nodes_prefix(&self) -> String {
         format!("{}/nodes/", self.prefix)
     }
 
@@ -113,7 +113,7 @@ impl Keys {
     }
 
     /// Returns the key prefix of the node addresses that load balancers use.
-    pub(super) fn addresses(&self) -> String {
+    pub(super) fn addresses_prefix(&self) -> String {
         format!("{}/address/", self.prefix)
     }
 
@@ -129,7 +129,7 @@ impl Keys {
     }
 
     /// Returns the key prefix of all heartbeat keys.
-    pub(super) fn all_alive(&self) -> String {
+    pub(super) fn alive_prefix(&self) -> String {
         format!("{}/alive/", self.prefix)
     }
 
@@ -140,24 +140,24 @@ impl Keys {
 
     /// Returns the key that lists the nodes without a heartbeat, and how long each has been
     /// missing.
-    pub(super) fn missed(&self) -> String {
+    pub(super) fn missing_nodes(&self) -> String {
         format!("{}/missed", self.prefix)
     }
 
     /// Returns the key that exists until the next scan for missing nodes is due. The key's lease
     /// measures the interval.
-    pub(super) fn missed_lately(&self) -> String {
+    pub(super) fn recent_scan_marker(&self) -> String {
         format!("{}/missed-lately", self.prefix)
     }
 
     /// Returns the key prefix of the status records that hubs store for their clients.
-    pub(super) fn clients(&self) -> String {
+    pub(super) fn clients_prefix(&self) -> String {
         format!("{}/clients/", self.prefix)
     }
 
     /// Returns the key of the status record that a hub stores for its client `node`.
     pub(super) fn client(&self, node: &str) -> String {
-        self.clients() + &segment(node)
+        self.clients_prefix() + &encode_node_id(node)
     }
 
     /// Returns the key that names the elected notification sender. It is attached to the sender's
@@ -173,26 +173,26 @@ impl Keys {
     }
 
     /// Returns the key range that a waiter must watch to notice a change of `awaited`.
-    pub(super) fn awaited(&self, awaited: &Awaited) -> Range {
+    pub(super) fn watch_range(&self, awaited: &WatchTarget) -> KeyRange {
         match awaited {
             // The settle and slots keys are adjacent and always awaited together, so one watch
             // covers both.
-            Awaited::Slots(group) | Awaited::Settle(group) => {
-                Range { from: self.settle(group), last: self.slots(group) }
+            WatchTarget::Slots(group) | WatchTarget::Settle(group) => {
+                KeyRange { from: self.settle(group), last: self.slots(group) }
             }
-            Awaited::Halt(group) => Range::one(self.halt(group)),
-            Awaited::Ticket(group, node) => Range::one(self.ticket(group, node)),
+            WatchTarget::Halt(group) => KeyRange::single(self.halt(group)),
+            WatchTarget::Ticket(group, node) => KeyRange::single(self.ticket(group, node)),
         }
     }
 
-    fn in_group(&self, group: &str, what: &str) -> String {
-        format!("{}/groups/{group}/{what}", self.prefix)
+    fn in_group(&self, group: &str, suffix: &str) -> String {
+        format!("{}/groups/{group}/{suffix}", self.prefix)
     }
 }
 
 /// Percent-encodes a node id for use as a key segment. Agents' ids are hexadecimal and stay
 /// unchanged, but a FleetLock client's id may be any text.
-fn segment(node: &str) -> String {
+fn encode_node_id(node: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     let part = |byte: u8| {
         if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
@@ -201,7 +201,7 @@ fn segment(node: &str) -> String {
 }
 
 /// Decodes a percent-encoded key segment into a node id.
-pub(super) fn node_of(segment: &str) -> String {
+pub(super) fn decode_node_id(segment: &str) -> String {
     let mut parts = segment.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
@@ -224,27 +224,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_where_the_design_puts_them() {
-        let keys = Keys::new("/lockkeeper/v1/");
+    fn keys_match_the_documented_layout() {
+        let keys = KeyLayout::new("/lockkeeper/v1/");
         assert_eq!(keys.slots("default"), "/lockkeeper/v1/groups/default/slots");
         assert_eq!(keys.ticket("db", "ab"), "/lockkeeper/v1/groups/db/queue/ab");
         assert_eq!(keys.node("ab"), "/lockkeeper/v1/nodes/ab");
-        assert!(keys.ticket("db", "ab").starts_with(&keys.queue("db")));
-        assert_eq!(keys.group_of(&keys.ticket("db", "ab")), Some("db"));
-        assert_eq!(keys.group_of(&keys.node("ab")), None);
+        assert!(keys.ticket("db", "ab").starts_with(&keys.queue_prefix("db")));
+        assert_eq!(keys.group_from_key(&keys.ticket("db", "ab")), Some("db"));
+        assert_eq!(keys.group_from_key(&keys.node("ab")), None);
     }
 
     #[test]
-    fn no_other_key_is_between_settle_time_and_slots() {
-        let keys = Keys::new("/p");
-        let Range { from, last } = keys.awaited(&Awaited::Slots("g".into()));
+    fn no_other_key_sorts_between_settle_and_slots() {
+        let keys = KeyLayout::new("/p");
+        let KeyRange { from, last } = keys.watch_range(&WatchTarget::Slots("g".into()));
         assert_eq!((from.as_str(), last.as_str()), ("/p/groups/g/settle", "/p/groups/g/slots"));
         let others = [
-            keys.served("g"),
+            keys.last_admitted("g"),
             keys.halt("g"),
             keys.ticket("g", "n"),
             keys.holder("g", "n"),
-            keys.entry("g", 1),
+            keys.history_entry("g", 1),
             keys.verified("g", "n"),
             keys.slots("h"),
         ];
@@ -252,22 +252,26 @@ mod tests {
     }
 
     #[test]
-    fn any_text_can_be_a_node_id_and_is_one_part_of_a_key() {
-        let keys = Keys::new("/p");
+    fn any_node_id_round_trips_as_one_key_segment() {
+        let keys = KeyLayout::new("/p");
         assert_eq!(keys.ticket("g", "a/b %ü"), "/p/groups/g/queue/a%2Fb%20%25%C3%BC");
         for id in
             ["69d27b356a94476da859461d3a3bc6fd", "a/b", "../x", "%", "%2F", "ü\n", "a b", "%%zz"]
         {
             let key = keys.holder("g", id);
             let part = key.strip_prefix("/p/groups/g/holder/").unwrap();
-            assert!(!part.contains('/') && node_of(part) == id, "{id:?} {part}");
+            assert!(!part.contains('/') && decode_node_id(part) == id, "{id:?} {part}");
         }
-        assert_eq!(node_of("100%"), "100%", "a key that another program wrote is left as is");
+        assert_eq!(
+            decode_node_id("100%"),
+            "100%",
+            "a key that another program wrote is left as is"
+        );
     }
 
     #[test]
-    fn entries_of_a_history_sort_by_revision() {
-        let keys = Keys::new("/p");
-        assert!(keys.entry("g", 9) < keys.entry("g", 10));
+    fn history_keys_sort_by_revision() {
+        let keys = KeyLayout::new("/p");
+        assert!(keys.history_entry("g", 9) < keys.history_entry("g", 10));
     }
 }

@@ -5,150 +5,184 @@ use std::net::IpAddr;
 
 use etcd_client::{AlarmAction, AlarmType, MemberListResponse, ResponseHeader};
 use futures_util::future::join_all;
-use lockkeeper_core::lock::quorum::{Alarm, Cluster, Endpoint, Leader, Member, Unheard};
+use lockkeeper_core::lock::quorum::{
+    EtcdAlarm, EtcdCluster, EtcdMember, MemberStatusError, QueriedEndpoint, RaftLeader,
+};
 
 use super::{
     EtcdStore,
-    failure::Failure,
-    hear::{Answers, Heard, ask, is_confirmed},
-    place::{DEADLINE, Spots},
+    failure::EtcdFailure,
+    location::{MEMBER_QUERY_TIMEOUT, UrlTargets},
+    member_status::{MemberReport, StatusByUrl, confirms_quorum, query_members},
 };
 
 impl EtcdStore {
     /// Returns the state of the etcd cluster as seen from the machine with the addresses `own`.
     /// Works without a quorum as long as one member responds. If etcd withholds the member list,
     /// the members are inferred from the endpoints.
-    pub(super) async fn members(&self, own: &[IpAddr]) -> Result<Cluster, Failure> {
+    pub(super) async fn inspect_cluster(&self, own: &[IpAddr]) -> Result<EtcdCluster, EtcdFailure> {
         let mut cluster = match self.member_list().await {
-            Ok(list) => self.listed(own, &list).await,
-            Err(failure) => self.unlisted(own, failure).await?,
+            Ok(list) => self.cluster_from_member_list(own, &list).await,
+            Err(failure) => self.cluster_from_endpoints(own, failure).await?,
         };
         if !cluster.has_quorum() {
-            cluster.confirmed = self.confirmed(&cluster).await;
+            cluster.quorum_confirmed = self.any_member_confirms_quorum(&cluster).await;
         }
-        if cluster.is_half_seen() && cluster.has_quorum() {
+        if cluster.has_restricted_status() && cluster.has_quorum() {
             // Members that withhold their status also withhold their alarms, so query those
             // separately.
-            cluster.alarms.extend(self.alarms().await);
+            cluster.alarms.extend(self.fetch_alarms().await);
             cluster.alarms.sort();
             cluster.alarms.dedup();
         }
         Ok(cluster)
     }
 
-    async fn listed(&self, own: &[IpAddr], list: &MemberListResponse) -> Cluster {
-        let id = list.header().map_or(0, ResponseHeader::cluster_id);
+    async fn cluster_from_member_list(
+        &self,
+        own: &[IpAddr],
+        list: &MemberListResponse,
+    ) -> EtcdCluster {
+        let cluster_id = list.header().map_or(0, ResponseHeader::cluster_id);
         let advertised = list.members().iter().flat_map(etcd_client::Member::client_urls);
         let urls = self.pool.endpoints().chain(advertised.map(String::as_str));
-        let mut answers = ask(&self.pool, urls, &self.keys.groups()).await;
-        name(&mut answers, id, list.members());
-        let spots = Spots::of(own, list.members(), self.pool.endpoints()).await;
-        let member = |member| seen(member, id, &answers, &spots);
-        let endpoint = |url: &str| Endpoint { url: url.to_owned(), answer: who(url, id, &answers) };
-        Cluster {
+        let mut reports = query_members(&self.pool, urls, &self.keys.groups_prefix()).await;
+        identify_members_by_url(&mut reports, cluster_id, list.members());
+        let targets = UrlTargets::resolve(own, list.members(), self.pool.endpoints()).await;
+        let member = |member| describe_member(member, cluster_id, &reports, &targets);
+        let endpoint = |url: &str| QueriedEndpoint {
+            url: url.to_owned(),
+            member_id: member_id_at(url, cluster_id, &reports),
+        };
+        EtcdCluster {
             members: list.members().iter().map(member).collect(),
-            alarms: alarms(answers.values().flatten()),
+            alarms: collect_alarms(reports.values().flatten()),
             endpoints: self.pool.endpoints().map(endpoint).collect(),
-            confirmed: answers.values().flatten().any(|heard| heard.confirmed),
-            unlisted: None,
+            quorum_confirmed: reports.values().flatten().any(|heard| heard.quorum_confirmed),
+            member_list_error: None,
         }
     }
 
     /// Returns etcd's member list, preferably from a member that has a leader, otherwise from any
     /// member.
-    async fn member_list(&self) -> Result<MemberListResponse, Failure> {
-        let failure = match self.pool.members().await {
+    async fn member_list(&self) -> Result<MemberListResponse, EtcdFailure> {
+        let failure = match self.pool.member_list().await {
             Ok(list) => return Ok(list),
             Err(failure) => failure,
         };
-        let asked = self.pool.endpoints().map(|url| {
-            self.pool.at(url, DEADLINE, |mut client| async move { client.member_list().await })
+        let request = self.pool.endpoints().map(|url| {
+            self.pool.call_member(url, MEMBER_QUERY_TIMEOUT, |mut client| async move {
+                client.member_list().await
+            })
         });
-        join_all(asked).await.into_iter().find_map(Result::ok).ok_or(failure)
+        join_all(request).await.into_iter().find_map(Result::ok).ok_or(failure)
     }
 
     /// Returns whether any etcd member that has a leader can prove a quorum with a read.
-    async fn confirmed(&self, cluster: &Cluster) -> bool {
-        let leads = |member: &&Member| {
-            member.answer.as_ref().is_ok_and(|status| status.leader != Leader::None)
+    async fn any_member_confirms_quorum(&self, cluster: &EtcdCluster) -> bool {
+        let has_leader = |member: &&EtcdMember| {
+            member.status.as_ref().is_ok_and(|status| status.leader != RaftLeader::None)
         };
-        let key = self.keys.groups();
-        let urls = cluster.members.iter().filter(leads).flat_map(|member| &member.client_urls);
-        let asked = urls.map(|url| is_confirmed(&self.pool, url, &key));
-        join_all(asked).await.contains(&true)
+        let key = self.keys.groups_prefix();
+        let urls = cluster.members.iter().filter(has_leader).flat_map(|member| &member.client_urls);
+        let request = urls.map(|url| confirms_quorum(&self.pool, url, &key));
+        join_all(request).await.contains(&true)
     }
 
     /// Returns etcd's active alarms, or an empty list if they cannot be queried.
-    async fn alarms(&self) -> Vec<Alarm> {
-        let asked = self.pool.call(super::Call::Read, |mut client| async move {
+    async fn fetch_alarms(&self) -> Vec<EtcdAlarm> {
+        let request = self.pool.call(super::CallKind::Read, |mut client| async move {
             client.alarm(AlarmAction::Get, AlarmType::None, None).await
         });
-        let Ok(said) = asked.await else { return Vec::new() };
-        let alarm = |raised: &etcd_client::AlarmMember| Alarm {
+        let Ok(response) = request.await else { return Vec::new() };
+        let alarm = |raised: &etcd_client::AlarmMember| EtcdAlarm {
             member: raised.member_id(),
-            word: raised.alarm().as_str_name().to_owned(),
+            kind: raised.alarm().as_str_name().to_owned(),
         };
-        said.alarms().iter().map(alarm).collect()
+        response.alarms().iter().map(alarm).collect()
     }
 }
 
 /// Fills in the id of each etcd member that did not reveal it, if exactly one member advertises the
 /// URL at which it responded.
-fn name(answers: &mut Answers, cluster: u64, members: &[etcd_client::Member]) {
-    for (url, answer) in answers {
-        let Ok(heard @ Heard { who: None, .. }) = answer else { continue };
-        let mut at_home = members.iter().filter(|member| member.client_urls().contains(url));
-        if let (Some(member), None) = (at_home.next(), at_home.next()) {
-            heard.who = Some((cluster, member.id()));
+fn identify_members_by_url(
+    reports: &mut StatusByUrl,
+    cluster: u64,
+    members: &[etcd_client::Member],
+) {
+    for (url, answer) in reports {
+        let Ok(heard @ MemberReport { ids: None, .. }) = answer else { continue };
+        let mut advertisers = members.iter().filter(|member| member.client_urls().contains(url));
+        if let (Some(member), None) = (advertisers.next(), advertisers.next()) {
+            heard.ids = Some((cluster, member.id()));
         }
     }
 }
 
 /// Returns the id of the etcd member that responds at `url`, if it belongs to the cluster
 /// `cluster_id`.
-fn who(url: &str, id: u64, answers: &Answers) -> Result<u64, String> {
-    match answers.get(url) {
+fn member_id_at(url: &str, cluster_id: u64, reports: &StatusByUrl) -> Result<u64, String> {
+    match reports.get(url) {
         None => Err(format!("{url}: not queried")),
-        Some(Err(failure)) => Err(failure.what.clone()),
-        Some(Ok(Heard { who: None, .. })) => Err(format!("{url}: the member does not reveal its id")),
-        Some(Ok(Heard { who: Some((cluster, member)), .. })) if *cluster == id => Ok(*member),
+        Some(Err(failure)) => Err(failure.message.clone()),
+        Some(Ok(MemberReport { ids: None, .. })) => {
+            Err(format!("{url}: the member does not reveal its id"))
+        }
+        Some(Ok(MemberReport { ids: Some((cluster, member)), .. })) if *cluster == cluster_id => {
+            Ok(*member)
+        }
         Some(Ok(_)) => Err(format!("{url}: a member of another cluster answers")),
     }
 }
 
-fn seen(member: &etcd_client::Member, id: u64, answers: &Answers, spots: &Spots<'_>) -> Member {
-    let speaks = |url: &&String| who(url, id, answers) == Ok(member.id());
-    let heard: Vec<&str> = answers.keys().filter(speaks).map(String::as_str).collect();
-    let status = heard.first().and_then(|url| Some(&answers.get(*url)?.as_ref().ok()?.status));
-    Member {
+fn describe_member(
+    member: &etcd_client::Member,
+    cluster_id: u64,
+    reports: &StatusByUrl,
+    targets: &UrlTargets<'_>,
+) -> EtcdMember {
+    let is_served_by_member =
+        |url: &&String| member_id_at(url, cluster_id, reports) == Ok(member.id());
+    let responding_urls: Vec<&str> =
+        reports.keys().filter(is_served_by_member).map(String::as_str).collect();
+    let status =
+        responding_urls.first().and_then(|url| Some(&reports.get(*url)?.as_ref().ok()?.status));
+    EtcdMember {
         id: member.id(),
         name: member.name().to_owned(),
         client_urls: member.client_urls().to_vec(),
         peer_urls: member.peer_urls().to_vec(),
         learner: member.is_learner(),
-        place: spots.place(member, &heard),
-        answer: status.cloned().ok_or_else(|| unheard(member, id, answers)),
+        location: targets.locate_member(member, &responding_urls),
+        status: status.cloned().ok_or_else(|| explain_missing_status(member, cluster_id, reports)),
     }
 }
 
 /// Explains why no status is available for an etcd member.
-fn unheard(member: &etcd_client::Member, id: u64, answers: &Answers) -> Unheard {
-    let why = |url: &String| match who(url, id, answers) {
+fn explain_missing_status(
+    member: &etcd_client::Member,
+    cluster_id: u64,
+    reports: &StatusByUrl,
+) -> MemberStatusError {
+    let why = |url: &String| match member_id_at(url, cluster_id, reports) {
         Ok(_) => format!("{url}: another member answers"),
         Err(why) => why,
     };
     let urls = member.client_urls();
     if urls.is_empty() {
-        return Unheard::unknown("it advertises no client URL");
+        return MemberStatusError::inconclusive("it advertises no client URL");
     }
-    let nobody = |url| matches!(answers.get(url), Some(Err(failure)) if failure.is_silence());
+    let is_down =
+        |url| matches!(reports.get(url), Some(Err(failure)) if failure.is_endpoint_down());
     let why = urls.iter().map(why).collect::<Vec<_>>().join("; ");
-    Unheard { silent: urls.iter().all(nobody), why }
+    MemberStatusError { unresponsive: urls.iter().all(is_down), message: why }
 }
 
 /// Returns the alarms in all member reports, without duplicates.
-pub(super) fn alarms<'a>(answers: impl Iterator<Item = &'a Heard>) -> Vec<Alarm> {
-    let mut alarms: Vec<Alarm> = answers.flat_map(|heard| heard.alarms.clone()).collect();
+pub(super) fn collect_alarms<'a>(
+    reports: impl Iterator<Item = &'a MemberReport>,
+) -> Vec<EtcdAlarm> {
+    let mut alarms: Vec<EtcdAlarm> = reports.flat_map(|heard| heard.alarms.clone()).collect();
     alarms.sort();
     alarms.dedup();
     alarms

@@ -8,34 +8,34 @@ use std::{collections::BTreeMap, time::Duration};
 
 use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp};
 use lockkeeper_core::lock::{
-    semaphore::{Holder, Slots, SlotsView, Ticket},
-    turn::{GroupLook, Look, Step, Waiting},
+    semaphore::{GroupSemaphore, GroupView, Holder, Ticket},
+    turn::{GroupSnapshot, QueueSnapshot, WaiterAction, WaiterParams},
 };
 use tokio::time::Instant;
 
 use super::{
-    DOUBTS, EtcdStore, ROUNDS,
+    EtcdStore, MAX_CONFLICT_ROUNDS, MAX_UNKNOWN_OUTCOME_RETRIES,
     backoff::Backoff,
-    client::Call,
-    failure::{Failure, Kind},
-    line::Line,
-    look::{self, Reading},
+    client::CallKind,
+    failure::{EtcdFailure, EtcdFailureKind},
+    predecessor::PredecessorQuery,
+    snapshot::{self, SnapshotQuery},
     value::encode,
-    wait::{absent, admission, dated_all, revision_of},
+    wait::{build_admission_txn, key_is_absent, response_revision, with_admission_times},
 };
-use crate::{error::StoreError, poll::Polled};
+use crate::{error::StoreError, poll::PollOutcome};
 
 /// The tickets ahead of a polling client are counted up to this number.
-const COUNTED: i64 = 1000;
+const MAX_COUNTED_TICKETS: i64 = 1000;
 
 /// The result of one step within a poll for a lock slot.
-enum Tried {
+enum PollStep {
     /// The poll is complete and has this result.
-    Done(Polled),
+    Done(PollOutcome),
     /// Continue with this fresh snapshot of the lock group.
-    Look(Look),
+    Continue(QueueSnapshot),
     /// Another client wrote first: back off, then read the lock group again.
-    Lost,
+    Conflict,
     /// The snapshot is outdated: read the lock group again at once.
     Stale,
 }
@@ -55,52 +55,63 @@ impl EtcdStore {
         group: &str,
         claim: &Holder,
         ttl: Duration,
-    ) -> Result<Polled, StoreError> {
+    ) -> Result<PollOutcome, StoreError> {
         let groups = [group.to_owned()];
         let poller = Poller { store: self, groups: &groups, claim, ttl, since: Instant::now() };
-        let (mut backoff, mut doubts, mut known) = (Backoff::conflict(), 0, None);
-        for _ in 0..ROUNDS {
-            let look = match known.take() {
+        let (mut backoff, mut retries, mut next_snapshot) = (Backoff::for_conflicts(), 0, None);
+        for _ in 0..MAX_CONFLICT_ROUNDS {
+            let snapshot = match next_snapshot.take() {
                 Some(look) => look,
-                None => poller.look().await?,
+                None => poller.read_snapshot().await?,
             };
-            match poller.go_on(&look).await {
-                Ok(Tried::Done(outcome)) => return Ok(outcome),
-                Ok(Tried::Look(look)) => known = Some(look),
-                Ok(Tried::Lost) => backoff.pause().await,
-                Ok(Tried::Stale) => {}
+            match poller.advance(&snapshot).await {
+                Ok(PollStep::Done(outcome)) => return Ok(outcome),
+                Ok(PollStep::Continue(look)) => next_snapshot = Some(look),
+                Ok(PollStep::Conflict) => backoff.pause().await,
+                Ok(PollStep::Stale) => {}
                 // The write may have been committed, so read the state again, a limited number of
                 // times.
-                Err(StoreError::Unreachable { .. }) if doubts < DOUBTS => doubts += 1,
+                Err(StoreError::Unreachable { .. }) if retries < MAX_UNKNOWN_OUTCOME_RETRIES => {
+                    retries += 1
+                }
                 Err(error) => return Err(error),
             }
         }
-        Err(StoreError::Unreachable { what: format!("cannot update the lock of {group}: too many conflicting writes") })
+        Err(StoreError::Unreachable {
+            message: format!("cannot update the lock of {group}: too many conflicting writes"),
+        })
     }
 }
 
 impl Poller<'_> {
     /// Performs the next step that the snapshot calls for.
-    async fn go_on(&self, look: &Look) -> Result<Tried, StoreError> {
-        let group = look.groups.get(self.group()).ok_or_else(|| look::incomplete(self.group()))?;
-        let lease = group.own.as_ref().map(|own| own.lease);
+    async fn advance(&self, snapshot: &QueueSnapshot) -> Result<PollStep, StoreError> {
+        let group = snapshot
+            .groups
+            .get(self.group())
+            .ok_or_else(|| snapshot::incomplete_response(self.group()))?;
+        let lease = group.own_ticket.as_ref().map(|own| own.lease);
         let quarantine = self.store.quarantine;
-        let waiting = Waiting { claim: self.claim, lease, quarantine };
-        match look.step(waiting) {
-            Step::Held(token) => {
-                if group.own.is_some() {
+        let waiting = WaiterParams { claim: self.claim, lease, quarantine };
+        match snapshot.next_action(waiting) {
+            WaiterAction::Held(token) => {
+                if group.own_ticket.is_some() {
                     // A delayed admission gave us the slot. Remove our ticket so that it does not
                     // block the queue.
-                    self.store.leave(self.groups, &self.claim.node, &self.claim.nonce).await?;
+                    self.store
+                        .leave_queues(self.groups, &self.claim.node, &self.claim.nonce)
+                        .await?;
                 }
-                Ok(Tried::Done(Polled::Granted(token)))
+                Ok(PollStep::Done(PollOutcome::Granted(token)))
             }
-            Step::Refused(refusal) => Err(refusal.into()),
-            Step::Join => self.begin(look, group).await,
-            Step::Try(next) => self.enter(look, next, Vec::new()).await,
-            Step::Wait(_) => self.stay(group).await,
+            WaiterAction::Refused(refusal) => Err(refusal.into()),
+            WaiterAction::JoinQueue => self.admit_or_enqueue(snapshot, group).await,
+            WaiterAction::TryAcquire(next) => self.try_admit(snapshot, next, Vec::new()).await,
+            WaiterAction::Wait(_) => self.keep_waiting(group).await,
             // These steps need several groups or another process's lease, and a poller has neither.
-            Step::GiveBack | Step::Requeue | Step::Adopt => Ok(Tried::Stale),
+            WaiterAction::ReleasePartial | WaiterAction::Requeue | WaiterAction::AdoptTickets => {
+                Ok(PollStep::Stale)
+            }
         }
     }
 
@@ -110,113 +121,133 @@ impl Poller<'_> {
 
     /// Handles a claim without a ticket: takes a free slot if the queue is empty, and otherwise
     /// joins the queue.
-    async fn begin(&self, look: &Look, group: &GroupLook) -> Result<Tried, StoreError> {
-        self.store.fence(self.group(), &self.claim.node).await?;
-        let free = group.effective().admit(self.claim, self.store.quarantine);
+    async fn admit_or_enqueue(
+        &self,
+        snapshot: &QueueSnapshot,
+        group: &GroupSnapshot,
+    ) -> Result<PollStep, StoreError> {
+        self.store.invalidate_unconfirmed_admission(self.group(), &self.claim.node).await?;
+        let free = group.effective_semaphore().admit(self.claim, self.store.quarantine);
         match free {
-            Ok(slots) if group.ahead.is_none() && !group.settling => {
-                let queue = self.store.keys.queue(self.group());
-                let nobody = Compare::create_revision(queue, CompareOp::Equal, 0).with_prefix();
+            Ok(slots) if group.ticket_ahead.is_none() && !group.settling => {
+                let queue = self.store.keys.queue_prefix(self.group());
+                let queue_is_empty =
+                    Compare::create_revision(queue, CompareOp::Equal, 0).with_prefix();
                 let next = [(self.group().to_owned(), slots)].into();
                 let node = &self.claim.node;
-                self.store.doubt(self.group(), node);
-                let entered = self.enter(look, next, vec![nobody]).await;
+                self.store.mark_unconfirmed_admission(self.group(), node);
+                let entered = self.try_admit(snapshot, next, vec![queue_is_empty]).await;
                 if entered.is_ok() {
-                    self.store.clear_doubt(self.group(), node);
+                    self.store.clear_unconfirmed_admission(self.group(), node);
                 }
                 entered
             }
-            _ => self.join().await,
+            _ => self.enqueue().await,
         }
     }
 
     /// Takes a lock slot, unless another client has changed the group since the snapshot.
-    async fn enter(
+    async fn try_admit(
         &self,
-        look: &Look,
-        next: BTreeMap<String, Slots>,
-        also: Vec<Compare>,
-    ) -> Result<Tried, StoreError> {
-        let next = dated_all(next, self.claim, self.since.elapsed());
-        let (mut guards, admit) = admission(self.store, look, self.claim, &next).await?;
-        guards.extend(also);
-        match self.store.pool.txn(Call::Write, Txn::new().when(guards).and_then(admit)).await {
+        snapshot: &QueueSnapshot,
+        next: BTreeMap<String, GroupSemaphore>,
+        extra_guards: Vec<Compare>,
+    ) -> Result<PollStep, StoreError> {
+        let next = with_admission_times(next, self.claim, self.since.elapsed());
+        let (mut guards, admit) =
+            build_admission_txn(self.store, snapshot, self.claim, &next).await?;
+        guards.extend(extra_guards);
+        match self.store.pool.txn(CallKind::Write, Txn::new().when(guards).and_then(admit)).await {
             Ok(answer) if answer.succeeded() => {
-                Ok(Tried::Done(Polled::Granted(revision_of(&answer))))
+                Ok(PollStep::Done(PollOutcome::Granted(response_revision(&answer))))
             }
-            Ok(_) => Ok(Tried::Lost),
-            Err(Failure { kind: Kind::LeaseGone, .. }) => {
-                self.store.ledger.forget();
-                Ok(Tried::Stale)
+            Ok(_) => Ok(PollStep::Conflict),
+            Err(EtcdFailure { kind: EtcdFailureKind::LeaseGone, .. }) => {
+                self.store.history_lease.invalidate();
+                Ok(PollStep::Stale)
             }
             Err(failure) => Err(failure.into()),
         }
     }
 
     /// Appends our ticket to the queue, unless we already have one.
-    async fn join(&self) -> Result<Tried, StoreError> {
+    async fn enqueue(&self) -> Result<PollStep, StoreError> {
         let key = self.store.keys.ticket(self.group(), &self.claim.node);
-        let lease = self.store.pool.grant(self.ttl).await?;
-        let under = PutOptions::new().with_lease(lease);
-        let put = TxnOp::put(key.as_str(), encode(&Ticket::of(self.claim))?, Some(under));
-        let ops: Vec<_> = [put].into_iter().chain(self.reading().ops()).collect();
-        let answer = match self
+        let lease = self.store.pool.grant_lease(self.ttl).await?;
+        let leased = PutOptions::new().with_lease(lease);
+        let put = TxnOp::put(key.as_str(), encode(&Ticket::from_claim(self.claim))?, Some(leased));
+        let ops: Vec<_> = [put].into_iter().chain(self.snapshot_query().read_ops()).collect();
+        let response = match self
             .store
             .pool
-            .txn(Call::Write, Txn::new().when([absent(key)]).and_then(ops))
+            .txn(CallKind::Write, Txn::new().when([key_is_absent(key)]).and_then(ops))
             .await
         {
-            Err(Failure { kind: Kind::LeaseGone, .. }) => return Ok(Tried::Stale),
+            Err(EtcdFailure { kind: EtcdFailureKind::LeaseGone, .. }) => {
+                return Ok(PollStep::Stale);
+            }
             answer => answer?,
         };
-        if answer.succeeded() {
-            return self.read(&answer).map(Tried::Look);
+        if response.succeeded() {
+            return self.parse_snapshot(&response).map(PollStep::Continue);
         }
-        Ok(Tried::Stale)
+        Ok(PollStep::Stale)
     }
 
     /// Renews the ticket of a claim that has to keep waiting, and reports its queue position.
-    async fn stay(&self, group: &GroupLook) -> Result<Tried, StoreError> {
-        let Some(own) = &group.own else { return Ok(Tried::Stale) };
-        let (kept, ahead) = tokio::join!(
-            self.store.pool.keep_alive(own.lease),
-            self.ahead(group.ahead.is_some(), own.create)
+    async fn keep_waiting(&self, group: &GroupSnapshot) -> Result<PollStep, StoreError> {
+        let Some(own) = &group.own_ticket else { return Ok(PollStep::Stale) };
+        let (renewed, ahead) = tokio::join!(
+            self.store.pool.renew_lease(own.lease),
+            self.count_tickets_ahead(group.ticket_ahead.is_some(), own.create_revision)
         );
-        match kept {
-            Err(Failure { kind: Kind::LeaseGone, .. }) => return Ok(Tried::Stale),
+        match renewed {
+            Err(EtcdFailure { kind: EtcdFailureKind::LeaseGone, .. }) => {
+                return Ok(PollStep::Stale);
+            }
             kept => kept?,
         }
-        let (slots, settling) = (group.effective(), group.settling);
-        let view = SlotsView { slots, queue: vec![own.ticket.clone()], settling };
-        Ok(Tried::Done(Polled::Waiting { ahead: ahead?, view }))
+        let (slots, settling) = (group.effective_semaphore(), group.settling);
+        let view = GroupView { slots, queue: vec![own.ticket.clone()], settling };
+        Ok(PollStep::Done(PollOutcome::Waiting { ahead: ahead?, view }))
     }
 
     /// Counts the tickets that are ahead of the ticket created at revision `create`.
-    async fn ahead(&self, any: bool, create: i64) -> Result<u64, StoreError> {
-        if !any {
+    async fn count_tickets_ahead(
+        &self,
+        has_predecessor: bool,
+        create: i64,
+    ) -> Result<u64, StoreError> {
+        if !has_predecessor {
             return Ok(0);
         }
         let before = GetOptions::new()
             .with_prefix()
             .with_keys_only()
             .with_max_create_revision(create - 1)
-            .with_limit(COUNTED);
-        let found = self.store.pool.get(&self.store.keys.queue(self.group()), before).await?;
+            .with_limit(MAX_COUNTED_TICKETS);
+        let found =
+            self.store.pool.get(&self.store.keys.queue_prefix(self.group()), before).await?;
         Ok(found.kvs().len() as u64)
     }
 
-    async fn look(&self) -> Result<Look, StoreError> {
-        let reads = self.reading().ops();
-        let answer = self.store.pool.txn(Call::Read, Txn::new().and_then(reads)).await?;
-        self.read(&answer)
+    async fn read_snapshot(&self) -> Result<QueueSnapshot, StoreError> {
+        let reads = self.snapshot_query().read_ops();
+        let response = self.store.pool.txn(CallKind::Read, Txn::new().and_then(reads)).await?;
+        self.parse_snapshot(&response)
     }
 
-    fn reading(&self) -> Reading<'_> {
-        let groups = self.groups.iter().map(|group| (group.as_str(), Line::First));
-        Reading::new(&self.store.keys, &self.claim.node, groups)
+    fn snapshot_query(&self) -> SnapshotQuery<'_> {
+        let groups = self.groups.iter().map(|group| (group.as_str(), PredecessorQuery::Oldest));
+        SnapshotQuery::new(&self.store.keys, &self.claim.node, groups)
     }
 
-    fn read(&self, answer: &etcd_client::TxnResponse) -> Result<Look, StoreError> {
-        self.reading().understand(answer)?.ok_or_else(|| look::incomplete(self.group()))
+    fn parse_snapshot(
+        &self,
+        response: &etcd_client::TxnResponse,
+    ) -> Result<QueueSnapshot, StoreError> {
+        self.snapshot_query()
+            .parse_response(response)?
+            .ok_or_else(|| snapshot::incomplete_response(self.group()))
     }
 }

@@ -5,7 +5,9 @@ use std::{net::IpAddr, time::Duration};
 
 use etcd_client::ResponseHeader;
 use lockkeeper_core::{
-    lock::quorum::{Aside, Cluster, Member, PlaceUnknown, Unhealthy},
+    lock::quorum::{
+        ClusterUnhealthy, EtcdCluster, EtcdMember, LeadershipHandover, MemberLocationUnknown,
+    },
     text::{self, Precision},
     workloads::health::Evidence,
 };
@@ -13,17 +15,17 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     EtcdStore,
-    client::Pool,
-    failure::{DENIED, Failure},
-    hear::status_of,
+    client::EndpointPool,
+    failure::{EtcdFailure, PERMISSION_DENIED},
+    member_status::fetch_status,
 };
 use crate::error::StoreError;
 
 /// The timeout for moving etcd's leadership to another member. etcd itself allows one election
 /// timeout.
-const HAND_OVER: Duration = Duration::from_secs(10);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between checks of whether etcd's leadership has moved.
-const LOOK: Duration = Duration::from_millis(100);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why the etcd cluster cannot be inspected, is unhealthy, or did not transfer its leadership.
 #[derive(Debug, thiserror::Error)]
@@ -31,10 +33,13 @@ pub enum QuorumError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    PlaceUnknown(PlaceUnknown),
+    PlaceUnknown(MemberLocationUnknown),
     #[error(transparent)]
-    Unhealthy(Unhealthy),
-    #[error("leadership of etcd did not move within {}", text::duration(HAND_OVER, Precision::Exact))]
+    Unhealthy(ClusterUnhealthy),
+    #[error(
+        "leadership of etcd did not move within {}",
+        text::duration(LEADER_TRANSFER_TIMEOUT, Precision::Exact)
+    )]
     Timeout,
     #[error("cannot ask etcd member {leader} to transfer its leadership: {why}")]
     LeaderUnreachable { leader: String, why: String },
@@ -45,75 +50,89 @@ pub enum QuorumError {
     RootOnly { url: String },
 }
 
-impl From<Failure> for QuorumError {
-    fn from(failure: Failure) -> Self {
+impl From<EtcdFailure> for QuorumError {
+    fn from(failure: EtcdFailure) -> Self {
         Self::Store(failure.into())
     }
 }
 
 impl EtcdStore {
-    pub(crate) async fn cluster(&self, own: &[IpAddr]) -> Result<Cluster, QuorumError> {
-        Ok(self.members(own).await?)
+    pub(crate) async fn cluster_status(&self, own: &[IpAddr]) -> Result<EtcdCluster, QuorumError> {
+        Ok(self.inspect_cluster(own).await?)
     }
 
     pub(crate) async fn quorum_risk(&self, own: &[IpAddr]) -> Evidence {
-        match self.cluster(own).await {
-            Ok(cluster) => cluster.risk(),
+        match self.cluster_status(own).await {
+            Ok(cluster) => cluster.quorum_risk(),
             Err(why) => Evidence::Unknown { why: why.to_string() },
         }
     }
 
-    pub(crate) async fn step_aside(&self, own: &[IpAddr]) -> Result<Aside, QuorumError> {
-        let cluster = self.cluster(own).await?;
-        let warning = cluster.pause().map(|pause| pause.to_string());
-        let Some((leader, heir)) = cluster.successor() else {
-            return Ok(Aside { handed_to: None, warning });
+    pub(crate) async fn transfer_leadership(
+        &self,
+        own: &[IpAddr],
+    ) -> Result<LeadershipHandover, QuorumError> {
+        let cluster = self.cluster_status(own).await?;
+        let warning = cluster.quorum_pause().map(|pause| pause.to_string());
+        let Some((leader, successor)) = cluster.leadership_transfer() else {
+            return Ok(LeadershipHandover { new_leader: None, warning });
         };
-        let handed = timeout(HAND_OVER, hand_over(&self.pool, &cluster, leader, heir)).await;
-        handed.map_err(|_| QuorumError::Timeout)??;
-        Ok(Aside { handed_to: Some(heir.title()), warning })
+        let transfer = timeout(
+            LEADER_TRANSFER_TIMEOUT,
+            request_leader_transfer(&self.pool, &cluster, leader, successor),
+        )
+        .await;
+        transfer.map_err(|_| QuorumError::Timeout)??;
+        Ok(LeadershipHandover { new_leader: Some(successor.display_name()), warning })
     }
 }
 
 /// Asks `leader` to transfer its leadership to `successor`, and waits until it has. Only the leader
 /// accepts the request, so it is sent to a URL at which that member responds.
-async fn hand_over(
-    pool: &Pool,
-    cluster: &Cluster,
-    leader: &Member,
-    heir: &Member,
+async fn request_leader_transfer(
+    pool: &EndpointPool,
+    cluster: &EtcdCluster,
+    leader: &EtcdMember,
+    successor: &EtcdMember,
 ) -> Result<(), QuorumError> {
-    let endpoints = cluster.endpoints.iter().filter(|endpoint| endpoint.answer == Ok(leader.id));
+    let endpoints = cluster.endpoints.iter().filter(|endpoint| endpoint.member_id == Ok(leader.id));
     let urls = endpoints.map(|endpoint| &endpoint.url).chain(&leader.client_urls);
     let mut why = "it advertises no client URL".to_owned();
     for url in urls {
-        let is_it = |status: &etcd_client::StatusResponse| {
+        let is_leader = |status: &etcd_client::StatusResponse| {
             status.header().map_or(0, ResponseHeader::member_id) == leader.id
         };
-        match status_of(pool, url).await {
-            Ok(status) if is_it(&status) => {
-                return move_leader(pool, url, leader.id, heir.id).await;
+        match fetch_status(pool, url).await {
+            Ok(status) if is_leader(&status) => {
+                return move_leader(pool, url, leader.id, successor.id).await;
             }
             Ok(_) => why = format!("{url}: another member answers"),
-            Err(failure) => why = failure.what,
+            Err(failure) => why = failure.message,
         }
     }
-    Err(QuorumError::LeaderUnreachable { leader: leader.title(), why })
+    Err(QuorumError::LeaderUnreachable { leader: leader.display_name(), why })
 }
 
-async fn move_leader(pool: &Pool, url: &str, from: u64, to: u64) -> Result<(), QuorumError> {
-    let asked = pool.at(url, HAND_OVER, |mut client| async move { client.move_leader(to).await });
-    let refused = |failure: Failure| {
-        if failure.says(DENIED) {
+async fn move_leader(
+    pool: &EndpointPool,
+    url: &str,
+    from: u64,
+    to: u64,
+) -> Result<(), QuorumError> {
+    let request = pool.call_member(url, LEADER_TRANSFER_TIMEOUT, |mut client| async move {
+        client.move_leader(to).await
+    });
+    let refused = |failure: EtcdFailure| {
+        if failure.is_etcd_error(PERMISSION_DENIED) {
             QuorumError::RootOnly { url: url.to_owned() }
         } else {
             failure.into()
         }
     };
-    asked.await.map_err(refused)?;
+    request.await.map_err(refused)?;
     // etcd responds as soon as it sees the new leader, so confirm that the change has lasted.
-    while status_of(pool, url).await?.leader() == from {
-        sleep(LOOK).await;
+    while fetch_status(pool, url).await?.leader() == from {
+        sleep(LEADER_POLL_INTERVAL).await;
     }
     Ok(())
 }

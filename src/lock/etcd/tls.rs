@@ -18,20 +18,20 @@ use tokio_rustls::rustls::{
 use super::certificates;
 
 /// How long a diagnostic TLS connection waits for the server to report an error.
-const LISTEN: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a TLS handshake with etcd failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TlsProblem {
     #[error("it speaks TLS: write https://")]
-    Unexpected,
+    ServerRequiresTls,
     #[error("the server does not speak TLS: should the URL begin with http://?")]
-    NotSpoken,
+    ServerLacksTls,
     #[error("the server is not etcd (no HTTP/2)")]
     NoHttp2,
     #[error("the server's TLS settings are incompatible with ours ({0:?})")]
     Incompatible(PeerIncompatible),
-    #[error("{}", theirs(.0))]
+    #[error("{}", describe_server_certificate_error(.0))]
     Certificate(CertificateError),
     #[error("{meaning} (TLS alert {alert:?})")]
     Alert { alert: AlertDescription, meaning: &'static str },
@@ -44,21 +44,23 @@ pub(super) enum TlsProblem {
 /// complete, and the HTTP/2 layer below `etcd_client` discards the resulting alert. This connection
 /// therefore sends nothing and only reads.
 pub(super) async fn diagnose(url: &str, config: ClientConfig) -> Option<TlsProblem> {
-    let error = timeout(LISTEN, listen(url, config)).await.ok()??;
-    refusal(&error)
+    let error = timeout(PROBE_TIMEOUT, probe_handshake(url, config)).await.ok()??;
+    classify_tls_error(&error)
 }
 
 /// Returns whether the server at `url` uses TLS.
-pub(super) async fn is_spoken(url: &str) -> bool {
-    let Ok(builder) = certificates::builder() else { return false };
+pub(super) async fn server_uses_tls(url: &str) -> bool {
+    let Ok(builder) = certificates::rustls_config_builder() else { return false };
     let config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
-    let Ok(Some(error)) = timeout(LISTEN, listen(url, config)).await else { return false };
-    matches!(of_rustls(&error), Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)))
+    let Ok(Some(error)) = timeout(PROBE_TIMEOUT, probe_handshake(url, config)).await else {
+        return false;
+    };
+    matches!(as_rustls_error(&error), Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)))
 }
 
 /// Makes a TLS handshake, then reads without sending. Returns the error that ends the connection,
 /// if any.
-async fn listen(url: &str, mut config: ClientConfig) -> Option<io::Error> {
+async fn probe_handshake(url: &str, mut config: ClientConfig) -> Option<io::Error> {
     config.alpn_protocols = vec![b"h2".to_vec()];
     let authority = url.split("://").nth(1)?.split('/').next()?;
     let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
@@ -73,12 +75,12 @@ async fn listen(url: &str, mut config: ClientConfig) -> Option<io::Error> {
 
 /// Returns the certificate or protocol problem that `error` describes, if any. After such an error
 /// the request has had no effect, because the server never read it.
-pub(super) fn refusal(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
-    match of_rustls(error)? {
+pub(super) fn classify_tls_error(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
+    match as_rustls_error(error)? {
         Error::InvalidCertificate(why) => Some(TlsProblem::Certificate(why.clone())),
-        Error::AlertReceived(alert) => ours(*alert),
+        Error::AlertReceived(alert) => classify_alert(*alert),
         Error::InvalidMessage(_) | Error::InappropriateMessage { .. } => {
-            Some(TlsProblem::NotSpoken)
+            Some(TlsProblem::ServerLacksTls)
         }
         Error::PeerIncompatible(why) => Some(TlsProblem::Incompatible(why.clone())),
         Error::NoApplicationProtocol => Some(TlsProblem::NoHttp2),
@@ -88,12 +90,12 @@ pub(super) fn refusal(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
 
 /// Extracts the rustls error from `error`. An I/O error can wrap one without exposing it as its
 /// `source`.
-fn of_rustls<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
+fn as_rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     error.downcast_ref().or_else(|| inner?.downcast_ref())
 }
 
-fn theirs(why: &CertificateError) -> String {
+fn describe_server_certificate_error(why: &CertificateError) -> String {
     match why {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             "its certificate has expired: renew it there (or is this machine's clock wrong?)".into()
@@ -117,7 +119,7 @@ fn theirs(why: &CertificateError) -> String {
 
 /// Interprets a TLS alert from the server. An alert about certificates can only arrive before the
 /// server has read our request.
-fn ours(alert: AlertDescription) -> Option<TlsProblem> {
+fn classify_alert(alert: AlertDescription) -> Option<TlsProblem> {
     let why = match alert {
         AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
             "it wants a client certificate"

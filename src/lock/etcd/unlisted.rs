@@ -6,134 +6,153 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use lockkeeper_core::lock::quorum::{Cluster, Endpoint, Member, Place, Unheard};
+use lockkeeper_core::lock::quorum::{
+    EtcdCluster, EtcdMember, MemberLocation, MemberStatusError, QueriedEndpoint,
+};
 
 use super::{
     EtcdStore,
-    failure::Failure,
-    hear::{Answers, Heard, ask},
-    members::alarms,
-    place::{Spot, spot},
+    failure::EtcdFailure,
+    location::{UrlTarget, resolve_url_target},
+    member_status::{MemberReport, StatusByUrl, query_members},
+    members::collect_alarms,
 };
 
 impl EtcdStore {
     /// Builds the cluster state from the members that respond at the endpoints. `list_error` is why
     /// the member list is unavailable; it is returned if no endpoint responds.
-    pub(super) async fn unlisted(
+    pub(super) async fn cluster_from_endpoints(
         &self,
         own: &[IpAddr],
-        refused: Failure,
-    ) -> Result<Cluster, Failure> {
+        list_error: EtcdFailure,
+    ) -> Result<EtcdCluster, EtcdFailure> {
         let endpoints: Vec<&str> = self.pool.endpoints().collect();
-        let doors = doors(own, &endpoints);
-        let urls = endpoints.iter().copied().chain(doors.iter().map(String::as_str));
-        let answers = ask(&self.pool, urls, &self.keys.groups()).await;
-        if !endpoints.iter().any(|url| matches!(answers.get(*url), Some(Ok(_)))) {
-            return Err(refused);
+        let local_urls = local_candidate_urls(own, &endpoints);
+        let urls = endpoints.iter().copied().chain(local_urls.iter().map(String::as_str));
+        let reports = query_members(&self.pool, urls, &self.keys.groups_prefix()).await;
+        if !endpoints.iter().any(|url| matches!(reports.get(*url), Some(Ok(_)))) {
+            return Err(list_error);
         }
-        let mut members: Vec<Member> = Vec::new();
+        let mut members: Vec<EtcdMember> = Vec::new();
         for url in &endpoints {
-            let known = id(&answers, url);
+            let known = reported_member_id(&reports, url);
             if known.is_none() || members.iter().all(|member| Some(member.id) != known) {
-                members.push(member(url, &answers, place(&spot(url, own).await, url)));
+                members.push(member_from_endpoint(
+                    url,
+                    &reports,
+                    location_from_target(&resolve_url_target(url, own).await, url),
+                ));
             }
         }
-        if !members.iter().any(|member| member.place == Place::Here) {
-            look_behind(&doors, &answers, &mut members);
+        if !members.iter().any(|member| member.location == MemberLocation::Local) {
+            find_local_member(&local_urls, &reports, &mut members);
         }
-        let endpoint = |url: &&str| Endpoint {
+        let endpoint = |url: &&str| QueriedEndpoint {
             url: (*url).to_owned(),
-            answer: match answers.get(*url) {
-                Some(Err(failure)) => Err(failure.what.clone()),
-                _ => Ok(id(&answers, url).unwrap_or(0)),
+            member_id: match reports.get(*url) {
+                Some(Err(failure)) => Err(failure.message.clone()),
+                _ => Ok(reported_member_id(&reports, url).unwrap_or(0)),
             },
         };
-        Ok(Cluster {
+        Ok(EtcdCluster {
             endpoints: endpoints.iter().map(endpoint).collect(),
             members,
-            alarms: alarms(answers.values().flatten()),
-            confirmed: answers.values().flatten().any(|heard| heard.confirmed),
-            unlisted: Some(refused.what),
+            alarms: collect_alarms(reports.values().flatten()),
+            quorum_confirmed: reports.values().flatten().any(|heard| heard.quorum_confirmed),
+            member_list_error: Some(list_error.message),
         })
     }
 }
 
 /// Returns the URLs at which an etcd member on this machine would respond, if it uses the same
 /// scheme and port as a configured endpoint.
-fn doors(own: &[IpAddr], endpoints: &[&str]) -> BTreeSet<String> {
+fn local_candidate_urls(own: &[IpAddr], endpoints: &[&str]) -> BTreeSet<String> {
     let loopback: [IpAddr; 1] = [std::net::Ipv4Addr::LOCALHOST.into()];
-    let ways = endpoints.iter().filter_map(|url| {
+    let schemes_and_ports = endpoints.iter().filter_map(|url| {
         let (scheme, rest) = url.split_once("://")?;
         Some((scheme, rest.trim_end_matches('/').rsplit_once(':')?.1.parse::<u16>().ok()?))
     });
-    let ways: BTreeSet<(&str, u16)> = ways.collect();
+    let schemes_and_ports: BTreeSet<(&str, u16)> = schemes_and_ports.collect();
     let hosts = own.iter().chain(&loopback).map(|address| match address {
         IpAddr::V4(address) => address.to_string(),
         IpAddr::V6(address) => format!("[{address}]"),
     });
     hosts
-        .flat_map(|host| ways.iter().map(move |(scheme, port)| format!("{scheme}://{host}:{port}")))
+        .flat_map(|host| {
+            schemes_and_ports.iter().map(move |(scheme, port)| format!("{scheme}://{host}:{port}"))
+        })
         .collect()
 }
 
-fn id(answers: &Answers, url: &str) -> Option<u64> {
-    Some(answers.get(url)?.as_ref().ok()?.who?.1)
+fn reported_member_id(reports: &StatusByUrl, url: &str) -> Option<u64> {
+    Some(reports.get(url)?.as_ref().ok()?.ids?.1)
 }
 
 /// Searches `local_urls` for an etcd member on this machine that is not an endpoint, or is an
 /// endpoint under another address, and records it in `members`.
-fn look_behind(doors: &BTreeSet<String>, answers: &Answers, members: &mut Vec<Member>) {
-    let ours: BTreeSet<u64> = members
+fn find_local_member(
+    local_urls: &BTreeSet<String>,
+    reports: &StatusByUrl,
+    members: &mut Vec<EtcdMember>,
+) {
+    let cluster_ids: BTreeSet<u64> = members
         .iter()
         .flat_map(|member| &member.client_urls)
-        .filter_map(|url| Some(answers.get(url)?.as_ref().ok()?.who?.0))
+        .filter_map(|url| Some(reports.get(url)?.as_ref().ok()?.ids?.0))
         .collect();
     let mut unknown = None;
-    for url in doors {
-        match answers.get(url) {
-            Some(Ok(Heard { who: Some((cluster, id)), .. })) => {
-                if !ours.contains(cluster) {
+    for url in local_urls {
+        match reports.get(url) {
+            Some(Ok(MemberReport { ids: Some((cluster, id)), .. })) => {
+                if !cluster_ids.contains(cluster) {
                     continue;
                 }
                 match members.iter_mut().find(|member| member.id == *id) {
-                    Some(member) => member.place = Place::Here,
-                    None => members.push(member(url, answers, Place::Here)),
+                    Some(member) => member.location = MemberLocation::Local,
+                    None => members.push(member_from_endpoint(url, reports, MemberLocation::Local)),
                 }
                 return;
             }
-            Some(Ok(_)) => unknown = Some((url, format!("{url}: the member does not reveal its id"))),
-            Some(Err(failure)) if !failure.is_silence() => {
-                unknown = Some((url, failure.what.clone()));
+            Some(Ok(_)) => {
+                unknown = Some((url, format!("{url}: the member does not reveal its id")))
+            }
+            Some(Err(failure)) if !failure.is_endpoint_down() => {
+                unknown = Some((url, failure.message.clone()));
             }
             Some(Err(_)) | None => {}
         }
     }
-    members.extend(unknown.map(|(url, why)| member(url, answers, Place::Unknown(why))));
+    members.extend(
+        unknown.map(|(url, why)| member_from_endpoint(url, reports, MemberLocation::Unknown(why))),
+    );
 }
 
-fn place(spot: &Spot, url: &str) -> Place {
-    match spot {
-        Spot::Own | Spot::Loopback => Place::Here,
-        Spot::Other => Place::Elsewhere,
-        Spot::Unknown => Place::Unknown(format!("cannot resolve the host name in {url}")),
+fn location_from_target(target: &UrlTarget, url: &str) -> MemberLocation {
+    match target {
+        UrlTarget::ThisMachine | UrlTarget::Loopback => MemberLocation::Local,
+        UrlTarget::OtherMachine => MemberLocation::Remote,
+        UrlTarget::Unresolved => {
+            MemberLocation::Unknown(format!("cannot resolve the host name in {url}"))
+        }
     }
 }
 
-fn member(url: &str, answers: &Answers, place: Place) -> Member {
-    let answer = match answers.get(url) {
+fn member_from_endpoint(url: &str, reports: &StatusByUrl, place: MemberLocation) -> EtcdMember {
+    let answer = match reports.get(url) {
         Some(Ok(heard)) => Ok(heard.status.clone()),
-        Some(Err(failure)) => {
-            Err(Unheard { silent: failure.is_silence(), why: failure.what.clone() })
-        }
-        None => Err(Unheard::unknown("not queried")),
+        Some(Err(failure)) => Err(MemberStatusError {
+            unresponsive: failure.is_endpoint_down(),
+            message: failure.message.clone(),
+        }),
+        None => Err(MemberStatusError::inconclusive("not queried")),
     };
-    Member {
-        id: id(answers, url).unwrap_or(0),
+    EtcdMember {
+        id: reported_member_id(reports, url).unwrap_or(0),
         name: url.split_once("://").map_or(url, |(_, host)| host).to_owned(),
         client_urls: vec![url.to_owned()],
         peer_urls: Vec::new(),
         learner: false,
-        place,
-        answer,
+        location: place,
+        status: answer,
     }
 }

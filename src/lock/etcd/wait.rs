@@ -11,9 +11,9 @@ use std::{
 
 use etcd_client::{Compare, CompareOp, PutOptions, ResponseHeader, Txn, TxnOp, TxnResponse};
 use lockkeeper_core::lock::{
-    history::{Entry, What},
-    semaphore::{Holder, Slots, Ticket, Views},
-    turn::{Awaited, Look, Step, Waiting},
+    history::{HistoryAction, HistoryEntry},
+    semaphore::{GroupSemaphore, GroupViews, Holder, Ticket},
+    turn::{QueueSnapshot, WaiterAction, WaiterParams, WatchTarget},
 };
 use lockkeeper_host::clock;
 use tokio::time::{Instant, sleep_until};
@@ -21,48 +21,48 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     EtcdStore,
     backoff::Backoff,
-    client::Call,
-    failure::{Failure, Kind},
-    keys::Range,
-    ledger,
-    line::Line,
-    look::{self, Reading},
+    client::CallKind,
+    failure::{EtcdFailure, EtcdFailureKind},
+    history,
+    keys::KeyRange,
+    predecessor::PredecessorQuery,
+    snapshot::{self, SnapshotQuery},
     value::encode,
-    watch::{News, Watch},
+    watch::{KeyWatch, WatchEvent},
 };
 use crate::{
     error::StoreError,
-    stored::{Token, dated},
+    stored::{FencingToken, with_admission_time},
 };
 
 /// Why a waiter for a lock slot woke up.
-enum Woken {
+enum WakeReason {
     /// Watch events arrived, and this is the updated snapshot.
-    Look(Box<Look>),
+    Updated(Box<QueueSnapshot>),
     /// The snapshot may be outdated and must be read again.
     Stale,
     /// It may be our turn now, so the snapshot must be read again.
-    Next,
+    MaybeOurTurn,
     /// The lease of our queue ticket has expired.
-    Dropped,
+    TicketExpired,
 }
 
 /// The state of one claim while it waits in the queues for its lock slots.
-struct Waiter<'a, F> {
+struct SlotWaiter<'a, F> {
     store: &'a EtcdStore,
     groups: &'a [String],
     claim: &'a Holder,
     since: Instant,
-    seen: F,
-    told: Option<Views>,
+    on_update: F,
+    last_reported: Option<GroupViews>,
     lease: Option<i64>,
     /// A write of our tickets had an unknown outcome, so it may still commit under our lease.
-    in_doubt: bool,
+    tickets_unconfirmed: bool,
     renew_at: Instant,
     /// The create revision of our tickets, if known.
-    create: Option<i64>,
+    create_revision: Option<i64>,
     /// How to find our predecessor in each group's queue, where that is already known.
-    lines: BTreeMap<String, Line>,
+    predecessor_queries: BTreeMap<String, PredecessorQuery>,
 }
 
 impl EtcdStore {
@@ -70,31 +70,31 @@ impl EtcdStore {
         &self,
         groups: &[String],
         claim: &Holder,
-        seen: F,
-    ) -> Result<Token, StoreError>
+        on_update: F,
+    ) -> Result<FencingToken, StoreError>
     where
-        F: Fn(Result<Views, StoreError>),
+        F: Fn(Result<GroupViews, StoreError>),
     {
         let now = Instant::now();
-        let mut waiter = Waiter {
+        let mut waiter = SlotWaiter {
             store: self,
             groups,
             claim,
             since: now,
-            seen,
-            told: None,
+            on_update,
+            last_reported: None,
             lease: None,
-            in_doubt: false,
+            tickets_unconfirmed: false,
             renew_at: now,
-            create: None,
-            lines: BTreeMap::new(),
+            create_revision: None,
+            predecessor_queries: BTreeMap::new(),
         };
-        let mut backoff = Backoff::retry();
+        let mut backoff = Backoff::for_outages();
         loop {
             match waiter.run(&mut backoff).await {
                 Err(error @ StoreError::Unreachable { .. }) => {
-                    waiter.told = None;
-                    (waiter.seen)(Err(error));
+                    waiter.last_reported = None;
+                    (waiter.on_update)(Err(error));
                     backoff.pause().await;
                 }
                 done => return done,
@@ -103,159 +103,172 @@ impl EtcdStore {
     }
 }
 
-impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
+impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
     /// Drives the claim from its current state until it holds the slots or the store fails.
-    async fn run(&mut self, backoff: &mut Backoff) -> Result<Token, StoreError> {
+    async fn run(&mut self, backoff: &mut Backoff) -> Result<FencingToken, StoreError> {
         let keys = &self.store.keys;
-        let mut conflict = Backoff::conflict();
-        let mut watch: Option<Watch> = None;
+        let mut conflict = Backoff::for_conflicts();
+        let mut watch: Option<KeyWatch> = None;
         // A new claim is usually unknown to etcd, so join the queues without reading first.
-        let mut look = match self.lease {
-            None => self.join(self.first()).await?,
-            Some(_) => self.look().await?,
+        let mut snapshot = match self.lease {
+            None => self.enqueue(self.not_holder_guards()).await?,
+            Some(_) => self.read_snapshot().await?,
         };
         loop {
             backoff.reset();
-            self.tell(&look);
-            look = match look.step(self.waiting()) {
-                Step::Held(token) => return self.out().await.map(|()| token),
-                Step::Refused(refusal) => {
-                    self.out().await?;
+            self.report_if_changed(&snapshot);
+            snapshot = match snapshot.next_action(self.waiting()) {
+                WaiterAction::Held(token) => return self.leave_queues().await.map(|()| token),
+                WaiterAction::Refused(refusal) => {
+                    self.leave_queues().await?;
                     return Err(refusal.into());
                 }
-                Step::GiveBack => {
+                WaiterAction::ReleasePartial => {
                     let (node, nonce) = (&self.claim.node, &self.claim.nonce);
                     self.store.release(self.groups, node, nonce, Duration::ZERO).await?;
-                    self.look().await?
+                    self.read_snapshot().await?
                 }
-                Step::Requeue => {
-                    self.out().await?;
-                    self.look().await?
+                WaiterAction::Requeue => {
+                    self.leave_queues().await?;
+                    self.read_snapshot().await?
                 }
-                Step::Join => self.join(Vec::new()).await?,
-                Step::Adopt => self.adopt(&look).await?,
-                Step::Try(next) => match self.enter(&look, next).await? {
+                WaiterAction::JoinQueue => self.enqueue(Vec::new()).await?,
+                WaiterAction::AdoptTickets => self.adopt_tickets(&snapshot).await?,
+                WaiterAction::TryAcquire(next) => match self.try_admit(&snapshot, next).await? {
                     Ok(token) => return Ok(token),
                     Err(lost) => {
                         conflict.pause().await;
                         lost
                     }
                 },
-                Step::Wait(on) => {
-                    let on: BTreeSet<Range> =
-                        on.iter().map(|awaited| keys.awaited(awaited)).collect();
-                    match self.wait(&mut watch, &on, look).await? {
-                        Woken::Look(look) => *look,
-                        Woken::Stale => self.look().await?,
-                        Woken::Next => self.next(&mut watch).await?,
-                        Woken::Dropped => self.join(Vec::new()).await?,
+                WaiterAction::Wait(on) => {
+                    let ranges: BTreeSet<KeyRange> =
+                        on.iter().map(|awaited| keys.watch_range(awaited)).collect();
+                    match self.wait_for_change(&mut watch, &ranges, snapshot).await? {
+                        WakeReason::Updated(look) => *look,
+                        WakeReason::Stale => self.read_snapshot().await?,
+                        WakeReason::MaybeOurTurn => {
+                            self.watch_slots_and_read_snapshot(&mut watch).await?
+                        }
+                        WakeReason::TicketExpired => self.enqueue(Vec::new()).await?,
                     }
                 }
             };
         }
     }
 
-    fn waiting(&self) -> Waiting<'_> {
-        Waiting { claim: self.claim, lease: self.lease, quarantine: self.store.quarantine }
+    fn waiting(&self) -> WaiterParams<'_> {
+        WaiterParams { claim: self.claim, lease: self.lease, quarantine: self.store.quarantine }
     }
 
     /// Returns the guards for joining the queues without a prior read: the node must not hold a
     /// slot yet.
-    fn first(&self) -> Vec<Compare> {
-        let holder = |group: &String| absent(self.store.keys.holder(group, &self.claim.node));
+    fn not_holder_guards(&self) -> Vec<Compare> {
+        let holder =
+            |group: &String| key_is_absent(self.store.keys.holder(group, &self.claim.node));
         self.groups.iter().map(holder).collect()
     }
 
     /// Appends our tickets to the queues and returns a fresh snapshot. Only reads if a ticket
     /// already exists or one of `extra_guards` fails.
-    async fn join(&mut self, also: Vec<Compare>) -> Result<Look, StoreError> {
-        self.call_back().await?;
-        self.forget();
+    async fn enqueue(&mut self, extra_guards: Vec<Compare>) -> Result<QueueSnapshot, StoreError> {
+        self.revoke_unconfirmed_tickets().await?;
+        self.reset_queue_positions();
         let store = self.store;
         // Request the history lease now, so that it is ready when our turn comes.
-        let (history, lease) = tokio::join!(store.ledger.lease(&store.pool), self.lease());
+        let (history, lease) =
+            tokio::join!(store.history_lease.get_or_grant(&store.pool), self.get_or_grant_lease());
         history?;
-        let under = PutOptions::new().with_lease(lease?);
-        let tickets: Vec<String> = self.tickets().collect();
-        let value = encode(&Ticket::of(self.claim))?;
+        let leased = PutOptions::new().with_lease(lease?);
+        let tickets: Vec<String> = self.ticket_keys().collect();
+        let value = encode(&Ticket::from_claim(self.claim))?;
         let puts =
-            tickets.iter().map(|key| TxnOp::put(key.as_str(), value.clone(), Some(under.clone())));
-        let reading = self.reading();
-        let ops: Vec<_> = puts.chain(reading.ops()).collect();
-        let none = tickets.iter().map(|key| absent(key.as_str()));
-        let txn = Txn::new().when(none.chain(also).collect::<Vec<_>>());
-        let put = self.write(txn.and_then(ops).or_else(reading.ops())).await;
-        self.in_doubt = matches!(put, Err(Failure { kind: Kind::Unknown, .. }));
-        let Some(answer) = put? else { return self.look().await };
-        if answer.succeeded() {
-            self.create = Some(revision_of(&answer));
+            tickets.iter().map(|key| TxnOp::put(key.as_str(), value.clone(), Some(leased.clone())));
+        let query = self.snapshot_query();
+        let ops: Vec<_> = puts.chain(query.read_ops()).collect();
+        let none = tickets.iter().map(|key| key_is_absent(key.as_str()));
+        let txn = Txn::new().when(none.chain(extra_guards).collect::<Vec<_>>());
+        let put = self.write_under_lease(txn.and_then(ops).or_else(query.read_ops())).await;
+        self.tickets_unconfirmed =
+            matches!(put, Err(EtcdFailure { kind: EtcdFailureKind::OutcomeUnknown, .. }));
+        let Some(response) = put? else { return self.read_snapshot().await };
+        if response.succeeded() {
+            self.create_revision = Some(response_revision(&response));
         }
-        self.learn(&reading, &answer).await
+        self.parse_or_read_snapshot(&query, &response).await
     }
 
     /// Revokes our lease if a ticket write is unconfirmed, so that it cannot commit later.
     /// Otherwise the tickets could appear after our turn and block the queue, with no waiter to use
     /// or remove them.
-    async fn call_back(&mut self) -> Result<(), Failure> {
-        if let Some(lease) = self.lease.filter(|_| self.in_doubt) {
-            self.store.pool.revoke(lease).await?;
+    async fn revoke_unconfirmed_tickets(&mut self) -> Result<(), EtcdFailure> {
+        if let Some(lease) = self.lease.filter(|_| self.tickets_unconfirmed) {
+            self.store.pool.revoke_lease(lease).await?;
             self.lease = None;
         }
-        self.in_doubt = false;
+        self.tickets_unconfirmed = false;
         Ok(())
     }
 
     /// Moves tickets that an earlier run of this agent left behind to our lease. They keep their
     /// queue positions.
-    async fn adopt(&mut self, look: &Look) -> Result<Look, StoreError> {
+    async fn adopt_tickets(
+        &mut self,
+        snapshot: &QueueSnapshot,
+    ) -> Result<QueueSnapshot, StoreError> {
         let keys = &self.store.keys;
-        let value = encode(&Ticket::of(self.claim))?;
-        let under = PutOptions::new().with_lease(self.lease().await?);
-        let places = look.groups.iter().filter_map(|(group, g)| Some((group, g.own.as_ref()?)));
+        let value = encode(&Ticket::from_claim(self.claim))?;
+        let leased = PutOptions::new().with_lease(self.get_or_grant_lease().await?);
+        let places =
+            snapshot.groups.iter().filter_map(|(group, g)| Some((group, g.own_ticket.as_ref()?)));
         let (mut unchanged, mut puts) = (Vec::new(), Vec::new());
         for (group, place) in places {
             let key = keys.ticket(group, &self.claim.node);
-            unchanged.push(Compare::mod_revision(key.as_str(), CompareOp::Equal, place.changed));
-            puts.push(TxnOp::put(key, value.clone(), Some(under.clone())));
+            unchanged.push(Compare::mod_revision(
+                key.as_str(),
+                CompareOp::Equal,
+                place.mod_revision,
+            ));
+            puts.push(TxnOp::put(key, value.clone(), Some(leased.clone())));
         }
-        self.write(Txn::new().when(unchanged).and_then(puts)).await?;
-        self.look().await
+        self.write_under_lease(Txn::new().when(unchanged).and_then(puts)).await?;
+        self.read_snapshot().await
     }
 
     /// Tries to take a lock slot in every group. If another client wrote first, the inner result is
     /// an error with a fresh snapshot.
-    async fn enter(
+    async fn try_admit(
         &mut self,
-        look: &Look,
-        next: BTreeMap<String, Slots>,
-    ) -> Result<Result<Token, Look>, StoreError> {
+        snapshot: &QueueSnapshot,
+        next: BTreeMap<String, GroupSemaphore>,
+    ) -> Result<Result<FencingToken, QueueSnapshot>, StoreError> {
         let store = self.store;
-        let next = dated_all(next, self.claim, self.since.elapsed());
-        let (guards, admit) = admission(store, look, self.claim, &next).await?;
-        let again = self.reading();
-        let txn = Txn::new().when(guards).and_then(admit).or_else(again.ops());
-        let answer = match store.pool.txn(Call::Write, txn).await {
-            Err(Failure { kind: Kind::LeaseGone, .. }) => {
-                store.ledger.forget();
-                return self.look().await.map(Err);
+        let next = with_admission_times(next, self.claim, self.since.elapsed());
+        let (guards, admit) = build_admission_txn(store, snapshot, self.claim, &next).await?;
+        let query = self.snapshot_query();
+        let txn = Txn::new().when(guards).and_then(admit).or_else(query.read_ops());
+        let response = match store.pool.txn(CallKind::Write, txn).await {
+            Err(EtcdFailure { kind: EtcdFailureKind::LeaseGone, .. }) => {
+                store.history_lease.invalidate();
+                return self.read_snapshot().await.map(Err);
             }
             answer => answer?,
         };
-        if answer.succeeded() {
-            let token = revision_of(&answer);
-            store.admitted.keep(next, token);
+        if response.succeeded() {
+            let token = response_revision(&response);
+            store.admission_cache.insert(next, token);
             return Ok(Ok(token));
         }
-        self.learn(&again, &answer).await.map(Err)
+        self.parse_or_read_snapshot(&query, &response).await.map(Err)
     }
 
     /// Reads a snapshot of our lock groups, including our predecessor in each queue.
-    async fn look(&mut self) -> Result<Look, StoreError> {
+    async fn read_snapshot(&mut self) -> Result<QueueSnapshot, StoreError> {
         loop {
-            let reading = self.reading();
-            let txn = Txn::new().and_then(reading.ops());
-            let answer = self.store.pool.txn(Call::Read, txn).await?;
-            if let Some(look) = self.understand(&reading, &answer)? {
+            let query = self.snapshot_query();
+            let txn = Txn::new().and_then(query.read_ops());
+            let response = self.store.pool.txn(CallKind::Read, txn).await?;
+            if let Some(look) = self.parse_snapshot(&query, &response)? {
                 return Ok(look);
             }
         }
@@ -263,122 +276,139 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
 
     /// Returns the snapshot in `response`, or reads a new one if that does not identify our
     /// predecessors.
-    async fn learn(
+    async fn parse_or_read_snapshot(
         &mut self,
-        reading: &Reading<'_>,
-        answer: &TxnResponse,
-    ) -> Result<Look, StoreError> {
-        match self.understand(reading, answer)? {
+        query: &SnapshotQuery<'_>,
+        response: &TxnResponse,
+    ) -> Result<QueueSnapshot, StoreError> {
+        match self.parse_snapshot(query, response)? {
             Some(look) => Ok(look),
-            None => self.look().await,
+            None => self.read_snapshot().await,
         }
     }
 
     /// Parses the snapshot in `response`, and remembers our queue positions for the next read.
-    fn understand(
+    fn parse_snapshot(
         &mut self,
-        reading: &Reading<'_>,
-        answer: &TxnResponse,
-    ) -> Result<Option<Look>, StoreError> {
-        let look = reading.understand(answer)?;
-        let own =
-            |look: &Look| look.groups.values().find_map(|group| Some(group.own.as_ref()?.create));
+        query: &SnapshotQuery<'_>,
+        response: &TxnResponse,
+    ) -> Result<Option<QueueSnapshot>, StoreError> {
+        let look = query.parse_response(response)?;
+        let own = |look: &QueueSnapshot| {
+            look.groups.values().find_map(|group| Some(group.own_ticket.as_ref()?.create_revision))
+        };
         let create = look.as_ref().and_then(own);
-        let known = create.is_none() || create == self.create;
-        self.create = create.or(self.create);
-        self.lines.clear();
+        let known = create.is_none() || create == self.create_revision;
+        self.create_revision = create.or(self.create_revision);
+        self.predecessor_queries.clear();
         let Some(look) = look.filter(|_| known) else { return Ok(None) };
         if create.is_some() {
-            let lines = look.groups.iter().map(|(name, group)| (name.clone(), Line::after(group)));
-            self.lines = lines.collect();
+            let lines = look
+                .groups
+                .iter()
+                .map(|(name, group)| (name.clone(), PredecessorQuery::from_snapshot(group)));
+            self.predecessor_queries = lines.collect();
         }
         Ok(Some(look))
     }
 
-    fn reading(&self) -> Reading<'a> {
-        let unknown = self.create.map_or(Line::Youngest, Line::Before);
-        let line = |group: &String| self.lines.get(group).unwrap_or(&unknown).clone();
+    fn snapshot_query(&self) -> SnapshotQuery<'a> {
+        let unknown =
+            self.create_revision.map_or(PredecessorQuery::Newest, PredecessorQuery::OlderThan);
+        let line = |group: &String| self.predecessor_queries.get(group).unwrap_or(&unknown).clone();
         let groups = self.groups.iter().map(|group| (group.as_str(), line(group)));
-        Reading::new(&self.store.keys, &self.claim.node, groups)
+        SnapshotQuery::new(&self.store.keys, &self.claim.node, groups)
     }
 
-    fn tickets(&self) -> impl Iterator<Item = String> + '_ {
+    fn ticket_keys(&self) -> impl Iterator<Item = String> + '_ {
         self.groups.iter().map(|group| self.store.keys.ticket(group, &self.claim.node))
     }
 
     /// Waits for a change in the watched key `ranges`, and renews our tickets in the meantime.
-    async fn wait(
+    async fn wait_for_change(
         &mut self,
-        watch: &mut Option<Watch>,
-        on: &BTreeSet<Range>,
-        look: Look,
-    ) -> Result<Woken, StoreError> {
-        let Some(open) = watch.as_mut().filter(|watch| watch.is_on(on)) else {
-            *watch = Some(Watch::on(&self.store.pool, on, watch.take()).await?);
+        watch: &mut Option<KeyWatch>,
+        ranges: &BTreeSet<KeyRange>,
+        snapshot: QueueSnapshot,
+    ) -> Result<WakeReason, StoreError> {
+        let Some(open) = watch.as_mut().filter(|watch| watch.covers(ranges)) else {
+            *watch = Some(KeyWatch::open(&self.store.pool, ranges, watch.take()).await?);
             // Read again: the watch misses changes made between the snapshot and its creation, and
             // may be late to deliver changes made while it was opening.
-            return Ok(Woken::Stale);
+            return Ok(WakeReason::Stale);
         };
-        let look_again = Instant::now() + self.store.timing.look_again;
+        let refresh_at = Instant::now() + self.store.timing.refresh_interval;
         loop {
             tokio::select! {
-                news = open.next() => return self.hear(news, watch, look),
-                () = sleep_until(self.renew_at) => if !self.renew().await? {
-                    return Ok(Woken::Dropped);
+                news = open.next() => return self.handle_watch_event(news, watch, snapshot),
+                () = sleep_until(self.renew_at) => if !self.renew_lease().await? {
+                    return Ok(WakeReason::TicketExpired);
                 },
-                () = sleep_until(look_again) => return Ok(Woken::Stale),
+                () = sleep_until(refresh_at) => return Ok(WakeReason::Stale),
             }
         }
     }
 
     /// Reads a new snapshot while opening a watch on the semaphores. When we reach the head of the
     /// queue, our predecessor often still holds the slot, so that watch is needed next.
-    async fn next(&mut self, watch: &mut Option<Watch>) -> Result<Look, StoreError> {
-        let slots = |group: &String| self.store.keys.awaited(&Awaited::Slots(group.clone()));
-        let on: BTreeSet<Range> = self.groups.iter().map(slots).collect();
-        if watch.as_ref().is_some_and(|watch| watch.is_on(&on)) {
-            return self.look().await;
+    async fn watch_slots_and_read_snapshot(
+        &mut self,
+        watch: &mut Option<KeyWatch>,
+    ) -> Result<QueueSnapshot, StoreError> {
+        let slots =
+            |group: &String| self.store.keys.watch_range(&WatchTarget::Slots(group.clone()));
+        let ranges: BTreeSet<KeyRange> = self.groups.iter().map(slots).collect();
+        if watch.as_ref().is_some_and(|watch| watch.covers(&ranges)) {
+            return self.read_snapshot().await;
         }
         let pool = &self.store.pool;
-        let (open, look) = tokio::join!(Watch::on(pool, &on, watch.take()), self.look());
+        let (open, look) =
+            tokio::join!(KeyWatch::open(pool, &ranges, watch.take()), self.read_snapshot());
         let (open, look) = (watch.insert(open?), look?);
         // The watch misses changes made between the snapshot and its creation.
-        if open.follows(look.revision) { Ok(look) } else { self.look().await }
+        if open.sees_changes_after(look.revision) { Ok(look) } else { self.read_snapshot().await }
     }
 
-    fn hear(&self, news: News, watch: &mut Option<Watch>, look: Look) -> Result<Woken, StoreError> {
-        match news {
-            News::Changes(changes) => {
-                let after = look::after(look, &self.store.keys, self.claim, &changes)?;
-                Ok(after.map_or(Woken::Next, |look| Woken::Look(Box::new(look))))
+    fn handle_watch_event(
+        &self,
+        event: WatchEvent,
+        watch: &mut Option<KeyWatch>,
+        snapshot: QueueSnapshot,
+    ) -> Result<WakeReason, StoreError> {
+        match event {
+            WatchEvent::Changes(changes) => {
+                let after =
+                    snapshot::apply_changes(snapshot, &self.store.keys, self.claim, &changes)?;
+                Ok(after
+                    .map_or(WakeReason::MaybeOurTurn, |look| WakeReason::Updated(Box::new(look))))
             }
-            News::Lost(why) => {
+            WatchEvent::Lost(why) => {
                 tracing::debug!(why, "the etcd watch was lost");
                 *watch = None;
-                Ok(Woken::Stale)
+                Ok(WakeReason::Stale)
             }
         }
     }
 
     /// Returns the lease for our tickets, granting one if necessary.
-    async fn lease(&mut self) -> Result<i64, Failure> {
+    async fn get_or_grant_lease(&mut self) -> Result<i64, EtcdFailure> {
         if let Some(lease) = self.lease {
             return Ok(lease);
         }
-        let ttl = self.store.timing.ticket_lease;
-        let lease = self.store.pool.grant(ttl).await?;
+        let ttl = self.store.timing.ticket_ttl;
+        let lease = self.store.pool.grant_lease(ttl).await?;
         self.renew_at = Instant::now() + ttl / 3;
         self.lease = Some(lease);
         Ok(lease)
     }
 
     /// Renews the lease of our tickets. Returns false if it has already expired.
-    async fn renew(&mut self) -> Result<bool, Failure> {
+    async fn renew_lease(&mut self) -> Result<bool, EtcdFailure> {
         let Some(lease) = self.lease else { return Ok(false) };
-        self.renew_at = Instant::now() + self.store.timing.ticket_lease / 3;
-        match self.store.pool.keep_alive(lease).await {
+        self.renew_at = Instant::now() + self.store.timing.ticket_ttl / 3;
+        match self.store.pool.renew_lease(lease).await {
             Ok(()) => Ok(true),
-            Err(Failure { kind: Kind::LeaseGone, .. }) => {
+            Err(EtcdFailure { kind: EtcdFailureKind::LeaseGone, .. }) => {
                 self.lease = None;
                 Ok(false)
             }
@@ -391,10 +421,10 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
 
     /// Commits a transaction that uses our lease. If the lease has expired, returns `None` and
     /// forgets it, so that a new one is granted.
-    async fn write(&mut self, txn: Txn) -> Result<Option<TxnResponse>, Failure> {
-        match self.store.pool.txn(Call::Write, txn).await {
+    async fn write_under_lease(&mut self, txn: Txn) -> Result<Option<TxnResponse>, EtcdFailure> {
+        match self.store.pool.txn(CallKind::Write, txn).await {
             Ok(answer) => Ok(Some(answer)),
-            Err(Failure { kind: Kind::LeaseGone, .. }) => {
+            Err(EtcdFailure { kind: EtcdFailureKind::LeaseGone, .. }) => {
                 self.lease = None;
                 Ok(None)
             }
@@ -403,77 +433,80 @@ impl<'a, F: Fn(Result<Views, StoreError>)> Waiter<'a, F> {
     }
 
     /// Removes our tickets, so that they do not block any queue.
-    async fn out(&mut self) -> Result<(), StoreError> {
-        self.forget();
-        self.store.leave(self.groups, &self.claim.node, &self.claim.nonce).await.map(|_| ())
+    async fn leave_queues(&mut self) -> Result<(), StoreError> {
+        self.reset_queue_positions();
+        self.store.leave_queues(self.groups, &self.claim.node, &self.claim.nonce).await.map(|_| ())
     }
 
     /// Forgets our queue positions, which do not apply to new tickets.
-    fn forget(&mut self) {
-        self.create = None;
-        self.lines.clear();
+    fn reset_queue_positions(&mut self) {
+        self.create_revision = None;
+        self.predecessor_queries.clear();
     }
 
-    fn tell(&mut self, look: &Look) {
-        let views = look.views();
-        if self.told.as_ref() != Some(&views) {
-            (self.seen)(Ok(views.clone()));
-            self.told = Some(views);
+    fn report_if_changed(&mut self, snapshot: &QueueSnapshot) {
+        let views = snapshot.views();
+        if self.last_reported.as_ref() != Some(&views) {
+            (self.on_update)(Ok(views.clone()));
+            self.last_reported = Some(views);
         }
     }
 }
 
 /// Applies [`with_admission_time`] to the new semaphore of each group.
-pub(super) fn dated_all(
-    next: BTreeMap<String, Slots>,
+pub(super) fn with_admission_times(
+    next: BTreeMap<String, GroupSemaphore>,
     claim: &Holder,
     waited: Duration,
-) -> BTreeMap<String, Slots> {
-    next.into_iter().map(|(group, slots)| (group, dated(slots, claim, waited))).collect()
+) -> BTreeMap<String, GroupSemaphore> {
+    next.into_iter()
+        .map(|(group, slots)| (group, with_admission_time(slots, claim, waited)))
+        .collect()
 }
 
 /// Builds the guards and writes of the transaction that gives `claim` its lock slots. `next` holds
 /// the new semaphores, computed from `snapshot`.
-pub(super) async fn admission(
+pub(super) async fn build_admission_txn(
     store: &EtcdStore,
-    look: &Look,
+    snapshot: &QueueSnapshot,
     claim: &Holder,
-    next: &BTreeMap<String, Slots>,
-) -> Result<(Vec<Compare>, Vec<TxnOp>), Failure> {
+    next: &BTreeMap<String, GroupSemaphore>,
+) -> Result<(Vec<Compare>, Vec<TxnOp>), EtcdFailure> {
     let (keys, node) = (&store.keys, &claim.node);
-    let history = store.ledger.lease(&store.pool).await?;
-    let entry = Entry::own(What::Locked, claim, clock::wall());
+    let history = store.history_lease.get_or_grant(&store.pool).await?;
+    let entry = HistoryEntry::from_holder(HistoryAction::Locked, claim, clock::wall());
     let (mut guards, mut admit) = (Vec::new(), Vec::new());
     for (group, slots) in next {
-        let Some(seen) = look.groups.get(group) else { continue };
-        let create = seen.own.as_ref().map_or(0, |own| own.create);
+        let Some(state) = snapshot.groups.get(group) else { continue };
+        let create = state.own_ticket.as_ref().map_or(0, |own| own.create_revision);
         let ticket = keys.ticket(group, node);
         guards.extend([
-            Compare::mod_revision(keys.slots(group), CompareOp::Equal, seen.revision),
-            absent(keys.settle(group)),
+            Compare::mod_revision(keys.slots(group), CompareOp::Equal, state.revision),
+            key_is_absent(keys.settle(group)),
             Compare::create_revision(ticket.as_str(), CompareOp::Equal, create),
         ]);
         // A halt that seems to have expired may still be active, if the watch has not yet delivered
         // its key.
-        guards.extend(seen.slots.halt.is_some().then(|| absent(keys.halt(group))));
-        let stamp = look.revision.max(seen.revision);
+        guards.extend(state.slots.halt.is_some().then(|| key_is_absent(keys.halt(group))));
+        let stamp = snapshot.revision.max(state.revision);
         admit.extend([
             TxnOp::put(keys.slots(group), encode(slots)?, None),
             TxnOp::put(keys.holder(group, node), claim.nonce.as_str(), None),
             TxnOp::delete(ticket, None),
-            ledger::put(keys.entry(group, stamp), &entry, history)?,
+            history::put_entry_op(keys.history_entry(group, stamp), &entry, history)?,
         ]);
         // Lets the next waiter know that it is now the head of the queue.
-        admit
-            .extend((create > 0).then(|| TxnOp::put(keys.served(group), create.to_string(), None)));
+        admit.extend(
+            (create > 0).then(|| TxnOp::put(keys.last_admitted(group), create.to_string(), None)),
+        );
     }
     Ok((guards, admit))
 }
 
-pub(super) fn revision_of(answer: &TxnResponse) -> i64 {
-    answer.header().map_or(0, ResponseHeader::revision)
+pub(super) fn response_revision(response: &TxnResponse) -> i64 {
+    response.header().map_or(0, ResponseHeader::revision)
 }
 
-pub(super) fn absent(key: impl Into<Vec<u8>>) -> Compare {
+pub(super) fn key_is_absent(key: impl Into<Vec<u8>>) -> Compare {
     Compare::create_revision(key, CompareOp::Equal, 0)
 }

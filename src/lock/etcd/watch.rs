@@ -7,13 +7,13 @@ use etcd_client::{
 };
 use tokio::time::timeout;
 
-use super::client::{Call, Pool};
-use super::failure::Failure;
-use super::keys::Range;
+use super::client::{CallKind, EndpointPool};
+use super::failure::EtcdFailure;
+use super::keys::KeyRange;
 
 /// A change to a watched key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Change {
+pub(super) struct KeyChange {
     pub(super) key: String,
     /// The key's new value, or `None` if the key was deleted.
     pub(super) value: Option<Vec<u8>>,
@@ -22,81 +22,81 @@ pub(super) struct Change {
 
 /// An event from an etcd watch.
 #[derive(Debug)]
-pub(super) enum News {
-    Changes(Vec<Change>),
+pub(super) enum WatchEvent {
+    Changes(Vec<KeyChange>),
     /// The watch has ended (compaction, no leader, lost connection). The caller must open a new one
     /// and read the keys again.
     Lost(String),
 }
 
 /// The maximum number of key ranges on one watch stream, including those that are no longer needed.
-const MOST_RANGES: usize = 64;
+const MAX_RANGES_PER_STREAM: usize = 64;
 
 /// An open etcd watch, which delivers the changes made after it was opened.
 ///
 /// Earlier state must be read *after* opening the watch. etcd serves a watch that starts at a past
 /// revision only every 100 ms, so ours start at the current one; a revision that changes while the
 /// watch is opening already counts as past.
-pub(super) struct Watch {
-    ranges: BTreeSet<Range>,
+pub(super) struct KeyWatch {
+    ranges: BTreeSet<KeyRange>,
     stream: WatchStream,
     /// The latest revision at which one of the ranges started to be watched.
     since: i64,
 }
 
-impl Watch {
+impl KeyWatch {
     /// Opens a watch on `ranges` and waits until etcd confirms it. Reuses the stream of an
     /// `earlier` watch if possible.
-    pub(super) async fn on(
-        pool: &Pool,
-        ranges: &BTreeSet<Range>,
+    pub(super) async fn open(
+        pool: &EndpointPool,
+        ranges: &BTreeSet<KeyRange>,
         earlier: Option<Self>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, EtcdFailure> {
         if let Some(mut watch) = earlier.filter(|watch| watch.has_room_for(ranges)) {
             match timeout(pool.timeout(), watch.extend(ranges)).await {
                 Ok(Ok(())) => return Ok(watch),
                 Ok(Err(error)) => tracing::debug!(%error, "the etcd watch was lost"),
-                Err(_late) => tracing::debug!("the etcd watch does not respond"),
+                Err(_elapsed) => tracing::debug!("the etcd watch does not respond"),
             }
         }
-        pool.call(Call::Read, |client| create(client, ranges.clone())).await
+        pool.call(CallKind::Read, |client| create_watch(client, ranges.clone())).await
     }
 
-    pub(super) fn is_on(&self, ranges: &BTreeSet<Range>) -> bool {
+    pub(super) fn covers(&self, ranges: &BTreeSet<KeyRange>) -> bool {
         self.ranges.is_superset(ranges)
     }
 
     /// Returns whether the watch delivers every change made after `revision`.
-    pub(super) fn follows(&self, revision: i64) -> bool {
+    pub(super) fn sees_changes_after(&self, revision: i64) -> bool {
         self.since <= revision
     }
 
-    fn has_room_for(&self, ranges: &BTreeSet<Range>) -> bool {
-        self.ranges.len() + ranges.len() <= MOST_RANGES
+    fn has_room_for(&self, ranges: &BTreeSet<KeyRange>) -> bool {
+        self.ranges.len() + ranges.len() <= MAX_RANGES_PER_STREAM
     }
 
-    async fn extend(&mut self, ranges: &BTreeSet<Range>) -> Result<(), Error> {
-        let new: Vec<Range> = ranges.difference(&self.ranges).cloned().collect();
+    async fn extend(&mut self, ranges: &BTreeSet<KeyRange>) -> Result<(), Error> {
+        let new: Vec<KeyRange> = ranges.difference(&self.ranges).cloned().collect();
         for range in &new {
-            self.stream.watch(range.from.as_str(), range.options()).await?;
+            self.stream.watch(range.from.as_str(), range.watch_options()).await?;
         }
-        self.begun(new.len()).await?;
+        self.await_confirmations(new.len()).await?;
         self.ranges.extend(new);
         Ok(())
     }
 
     /// Waits until etcd confirms `count` more watched ranges. Discards events that arrive in the
     /// meantime.
-    async fn begun(&mut self, wanted: usize) -> Result<(), Error> {
+    async fn await_confirmations(&mut self, count: usize) -> Result<(), Error> {
         let mut created = 0;
-        while created < wanted {
+        while created < count {
             match self.stream.message().await? {
-                Some(answer) if answer.canceled() => {
-                    return Err(Error::WatchError(why_canceled(&answer)));
+                Some(response) if response.canceled() => {
+                    return Err(Error::WatchError(cancellation_reason(&response)));
                 }
-                Some(answer) if answer.created() => {
+                Some(response) if response.created() => {
                     created += 1;
-                    let began = answer.header().map_or(i64::MAX, ResponseHeader::revision);
+                    let began = response.header().map_or(i64::MAX, ResponseHeader::revision);
                     self.since = self.since.max(began);
                 }
                 Some(_) => {}
@@ -107,42 +107,50 @@ impl Watch {
     }
 
     /// Waits for the next watch event. Cancel-safe.
-    pub(super) async fn next(&mut self) -> News {
+    pub(super) async fn next(&mut self) -> WatchEvent {
         loop {
             match self.stream.message().await {
-                Ok(Some(answer)) if answer.canceled() => return News::Lost(why_canceled(&answer)),
-                Ok(Some(answer)) if answer.events().is_empty() => {}
-                Ok(Some(answer)) => {
-                    return News::Changes(answer.events().iter().filter_map(change).collect());
+                Ok(Some(response)) if response.canceled() => {
+                    return WatchEvent::Lost(cancellation_reason(&response));
                 }
-                Ok(None) => return News::Lost("the watch ended".to_owned()),
-                Err(error) => return News::Lost(Failure::of("watch", &error).what),
+                Ok(Some(response)) if response.events().is_empty() => {}
+                Ok(Some(response)) => {
+                    return WatchEvent::Changes(
+                        response.events().iter().filter_map(change_from_event).collect(),
+                    );
+                }
+                Ok(None) => return WatchEvent::Lost("the watch ended".to_owned()),
+                Err(error) => {
+                    return WatchEvent::Lost(
+                        EtcdFailure::from_client_error("watch", &error).message,
+                    );
+                }
             }
         }
     }
 }
 
-async fn create(mut client: Client, ranges: BTreeSet<Range>) -> Result<Watch, Error> {
+async fn create_watch(mut client: Client, ranges: BTreeSet<KeyRange>) -> Result<KeyWatch, Error> {
     let Some(first) = ranges.first() else {
         return Err(Error::InvalidArgs("nothing to watch".to_owned()));
     };
-    let stream = client.watch(first.from.as_str(), first.options()).await?;
-    let mut watch = Watch { ranges: BTreeSet::from([first.clone()]), stream, since: 0 };
-    watch.begun(1).await?;
+    let stream = client.watch(first.from.as_str(), first.watch_options()).await?;
+    let mut watch = KeyWatch { ranges: BTreeSet::from([first.clone()]), stream, since: 0 };
+    watch.await_confirmations(1).await?;
     watch.extend(&ranges).await?;
     Ok(watch)
 }
 
-impl Range {
-    fn options(&self) -> Option<WatchOptions> {
+impl KeyRange {
+    fn watch_options(&self) -> Option<WatchOptions> {
         let after = || format!("{}\0", self.last);
         (self.from != self.last).then(|| WatchOptions::new().with_range(after()))
     }
 }
 
-fn change(event: &Event) -> Option<Change> {
+fn change_from_event(event: &Event) -> Option<KeyChange> {
     let kv = event.kv()?;
-    Some(Change {
+    Some(KeyChange {
         key: String::from_utf8_lossy(kv.key()).into_owned(),
         value: match event.event_type() {
             EventType::Put => Some(kv.value().to_vec()),
@@ -152,9 +160,9 @@ fn change(event: &Event) -> Option<Change> {
     })
 }
 
-fn why_canceled(answer: &WatchResponse) -> String {
-    match answer.compact_revision() {
-        0 => format!("etcd cancelled the watch: {}", answer.cancel_reason()),
+fn cancellation_reason(response: &WatchResponse) -> String {
+    match response.compact_revision() {
+        0 => format!("etcd cancelled the watch: {}", response.cancel_reason()),
         revision => format!("etcd compacted its history at revision {revision}"),
     }
 }

@@ -9,10 +9,10 @@ use std::{
 
 use lockkeeper_core::{
     error::chain,
-    lock::{change::Change, history::Entry, semaphore::SlotsView},
-    text::{Replacement, head},
+    lock::{change::SemaphoreChange, history::HistoryEntry, semaphore::GroupView},
+    text::{Replacement, sanitized_prefix},
 };
-use lockkeeper_http::{self as http, Peer};
+use lockkeeper_http::{self as http, HttpClientOptions};
 use reqwest::{
     Client, StatusCode,
     header::{CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RETRY_AFTER},
@@ -20,24 +20,24 @@ use reqwest::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::wire::{
-    BUSY, ClientParams, DUPLICATE, GROUP, GroupAnswer, GroupRequest, HEADER, HEADER_VALUE,
-    HUB_HEADER, NAME_HEADER, NONCE_HEADER, PRE_REBOOT, Problem, Request, STEADY_STATE,
-    TOKEN_HEADER,
+    BUSY_KINDS, ClientParams, FleetLockProblem, GROUP_PATH, GroupRequest, GroupResponse,
+    HUB_HEADER, KIND_DUPLICATE_ID, LockRequest, NAME_HEADER, NONCE_HEADER, PRE_REBOOT_PATH,
+    PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, STEADY_STATE_PATH, TOKEN_HEADER,
 };
-use crate::{error::StoreError, stored::Token};
+use crate::{error::StoreError, stored::FencingToken};
 
 /// The number of bytes that are read from the response to a lock or unlock request, or from any
 /// error response.
-const LONGEST_BODY: usize = 64 * 1024;
+const MAX_BODY_BYTES: usize = 64 * 1024;
 /// The size limit for the hub's description of a group or fleet; enough for tens of thousands of
 /// machines.
-const LONGEST_ANSWER: usize = 32 * 1024 * 1024;
+const MAX_HUB_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 /// Text from the server is truncated to this length in messages.
-const LONGEST_TEXT: usize = 300;
+const MAX_SERVER_TEXT_LEN: usize = 300;
 
 /// The two operations of the FleetLock protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verb {
+pub(super) enum LockOperation {
     Lock,
     Unlock,
 }
@@ -45,7 +45,7 @@ pub(super) enum Verb {
 /// Identifies the client in a FleetLock request. Servers that do not distinguish installations use
 /// only the id.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Caller {
+pub(super) struct ClientIdentity {
     pub(super) id: String,
     /// Distinguishes machines that share an id; see
     /// [`lockkeeper_core::lock::semaphore::Holder::nonce`].
@@ -56,34 +56,34 @@ pub(super) struct Caller {
 
 /// Why a FleetLock request was not granted.
 #[derive(Debug)]
-pub(super) enum Refused {
+pub(super) enum LockRequestError {
     /// No slot is available now; the client should retry later.
     Busy {
         /// The error body that the server sent.
-        problem: Box<Problem>,
+        problem: Box<FleetLockProblem>,
         /// The delay from the server's `Retry-After` header.
         retry_after: Option<Duration>,
     },
     /// Another machine uses our id. Holds the server's error body, which includes the group's state
     /// if the server is lockkeeper-hub.
-    Duplicate(Box<Problem>),
+    DuplicateId(Box<FleetLockProblem>),
     /// The request's outcome is unknown, or retrying would not help.
     Failed(StoreError),
 }
 
 /// The HTTP client for one FleetLock server. Clones share its connections.
 #[derive(Clone, Debug)]
-pub(super) struct Http {
-    server: Arc<Server>,
+pub(super) struct FleetLockClient {
+    server: Arc<FleetLockServer>,
     client: Arc<Mutex<Option<Client>>>,
     /// Held while a lock or unlock request is in flight, to keep them in order. A lock request that
     /// arrived after an unlock would take a slot that is never released.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    in_flight: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Http {
-    pub(super) fn new(server: &Server) -> Self {
-        Self { server: Arc::new(server.clone()), client: Arc::default(), turn: Arc::default() }
+impl FleetLockClient {
+    pub(super) fn new(server: &FleetLockServer) -> Self {
+        Self { server: Arc::new(server.clone()), client: Arc::default(), in_flight: Arc::default() }
     }
 
     pub(super) fn url(&self) -> &str {
@@ -94,28 +94,33 @@ impl Http {
     /// future is dropped, and the next request waits for it.
     pub(super) async fn post(
         &self,
-        verb: Verb,
+        operation: LockOperation,
         group: &str,
-        caller: Caller,
-    ) -> Result<Token, Refused> {
-        let turn = Arc::clone(&self.turn).lock_owned().await;
+        caller: ClientIdentity,
+    ) -> Result<FencingToken, LockRequestError> {
+        let in_flight = Arc::clone(&self.in_flight).lock_owned().await;
         let (http, group) = (self.clone(), group.to_owned());
-        let asked = tokio::spawn(async move {
-            let answer = http.ask(verb, group, &caller).await;
-            drop(turn);
-            answer
+        let task = tokio::spawn(async move {
+            let response = http.send_lock_request(operation, group, &caller).await;
+            drop(in_flight);
+            response
         });
-        asked.await.unwrap_or_else(|error| Err(self.unreachable(&chain(&error))))
+        task.await.unwrap_or_else(|error| Err(self.unreachable(&chain(&error))))
     }
 
-    async fn ask(&self, verb: Verb, group: String, caller: &Caller) -> Result<Token, Refused> {
-        let path = match verb {
-            Verb::Lock => PRE_REBOOT,
-            Verb::Unlock => STEADY_STATE,
+    async fn send_lock_request(
+        &self,
+        operation: LockOperation,
+        group: String,
+        caller: &ClientIdentity,
+    ) -> Result<FencingToken, LockRequestError> {
+        let path = match operation {
+            LockOperation::Lock => PRE_REBOOT_PATH,
+            LockOperation::Unlock => STEADY_STATE_PATH,
         };
         let client_params = ClientParams { id: caller.id.clone(), group };
-        let answer = self.send(path, &Request { client_params }, caller).await?;
-        self.understand(answer).await
+        let response = self.send(path, &LockRequest { client_params }, caller).await?;
+        self.parse_lock_response(response).await
     }
 
     /// Applies `change`, if any, and returns the group's state from lockkeeper-hub. Returns `None`
@@ -123,83 +128,88 @@ impl Http {
     pub(super) async fn group(
         &self,
         group: &str,
-        change: Option<Change>,
-    ) -> Result<Option<SlotsView>, StoreError> {
-        Ok(self.ask_group(group, change, false).await?.map(|said| said.view))
+        change: Option<SemaphoreChange>,
+    ) -> Result<Option<GroupView>, StoreError> {
+        Ok(self.request_group(group, change, false).await?.map(|parsed| parsed.view))
     }
 
     /// Returns the group's lock history, or `None` if the server is not lockkeeper-hub.
-    pub(super) async fn history(&self, group: &str) -> Result<Option<Vec<Entry>>, StoreError> {
-        Ok(self.ask_group(group, None, true).await?.map(|said| said.history))
-    }
-
-    async fn ask_group(
+    pub(super) async fn history(
         &self,
         group: &str,
-        change: Option<Change>,
+    ) -> Result<Option<Vec<HistoryEntry>>, StoreError> {
+        Ok(self.request_group(group, None, true).await?.map(|parsed| parsed.history))
+    }
+
+    async fn request_group(
+        &self,
+        group: &str,
+        change: Option<SemaphoreChange>,
         history: bool,
-    ) -> Result<Option<GroupAnswer>, StoreError> {
+    ) -> Result<Option<GroupResponse>, StoreError> {
         // The request concerns no particular machine, but other servers require an id.
         let client_params = ClientParams { id: "-".to_owned(), group: group.to_owned() };
         let request = GroupRequest { client_params, change, history };
-        self.ask_hub(GROUP, &request).await
+        self.request_from_hub(GROUP_PATH, &request).await
     }
 
     /// Sends a request that only lockkeeper-hub supports. Returns `None` if the server is another
     /// product or a hub that is too old.
-    pub(super) async fn ask_hub<T: DeserializeOwned>(
+    pub(super) async fn request_from_hub<T: DeserializeOwned>(
         &self,
         path: &str,
         request: &impl Serialize,
     ) -> Result<Option<T>, StoreError> {
-        self.answer_of_hub(path, request).await.map_err(|refused| match refused {
-            Refused::Failed(error) => error,
-            Refused::Busy { problem, .. } | Refused::Duplicate(problem) => self.unwilling(&problem),
+        self.send_hub_request(path, request).await.map_err(|refused| match refused {
+            LockRequestError::Failed(error) => error,
+            LockRequestError::Busy { problem, .. } | LockRequestError::DuplicateId(problem) => {
+                self.retryable_error(&problem)
+            }
         })
     }
 
-    async fn answer_of_hub<T: DeserializeOwned>(
+    async fn send_hub_request<T: DeserializeOwned>(
         &self,
         path: &str,
         request: &impl Serialize,
-    ) -> Result<Option<T>, Refused> {
-        let mut answer = self.send(path, request, &Caller::default()).await?;
-        let (status, ours) = (answer.status(), answer.headers().contains_key(HUB_HEADER));
-        if status == StatusCode::NOT_FOUND && path != GROUP {
+    ) -> Result<Option<T>, LockRequestError> {
+        let mut response = self.send(path, request, &ClientIdentity::default()).await?;
+        let (status, is_hub) = (response.status(), response.headers().contains_key(HUB_HEADER));
+        if status == StatusCode::NOT_FOUND && path != GROUP_PATH {
             return Ok(None);
         }
-        let between = [
+        let transient = [
             StatusCode::REQUEST_TIMEOUT,
             StatusCode::TOO_MANY_REQUESTS,
             StatusCode::BAD_GATEWAY,
             StatusCode::SERVICE_UNAVAILABLE,
             StatusCode::GATEWAY_TIMEOUT,
         ];
-        if !status.is_success() && (ours || between.contains(&status)) {
-            return self.understand(answer).await.map(|_| None);
+        if !status.is_success() && (is_hub || transient.contains(&status)) {
+            return self.parse_lock_response(response).await.map(|_| None);
         }
-        if !ours {
+        if !is_hub {
             return Ok(None);
         }
-        let body = read(&mut answer, LONGEST_ANSWER).await;
-        let said = serde_json::from_slice(&body)
+        let body = read_body(&mut response, MAX_HUB_RESPONSE_BYTES).await;
+        let parsed = serde_json::from_slice(&body)
             .map_err(|error| self.unreachable(&format!("the answer cannot be read: {error}")))?;
-        Ok(Some(said))
+        Ok(Some(parsed))
     }
 
     async fn send(
         &self,
         path: &str,
         request: &impl Serialize,
-        caller: &Caller,
-    ) -> Result<reqwest::Response, Refused> {
+        caller: &ClientIdentity,
+    ) -> Result<reqwest::Response, LockRequestError> {
         let url = format!("{}{path}", self.server.url.trim_end_matches('/'));
         let body = serde_json::to_vec(request).map_err(|error| self.unusable(&chain(&error)))?;
         let mut request = self
             .client()
             .map_err(|why| self.unusable(&why.to_string()))?
             .post(url)
-            .header(HEADER, HEADER_VALUE)
+            .header(PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE)
             .header(CONTENT_TYPE, "application/json")
             .body(body);
         for (name, value) in [(NONCE_HEADER, &caller.nonce), (NAME_HEADER, &caller.name)] {
@@ -208,45 +218,54 @@ impl Http {
             }
         }
         if let Some(path) = &self.server.token_file {
-            request = request
-                .bearer_auth(http::token(path).map_err(|why| self.unusable(&why.to_string()))?);
+            request = request.bearer_auth(
+                http::read_token(path).map_err(|why| self.unusable(&why.to_string()))?,
+            );
         }
         request.send().await.map_err(|error| {
             // The certificates may have been renewed, so rebuild the client for the next request.
             *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            self.unreachable(&http::cause(&error))
+            self.unreachable(&http::describe_request_error(&error))
         })
     }
 
-    async fn understand(&self, mut answer: reqwest::Response) -> Result<Token, Refused> {
-        let status = answer.status();
+    async fn parse_lock_response(
+        &self,
+        mut response: reqwest::Response,
+    ) -> Result<FencingToken, LockRequestError> {
+        let status = response.status();
         if status.is_success() {
-            let token = header(answer.headers(), TOKEN_HEADER).and_then(|text| text.parse().ok());
-            if token.is_none() && is_web_page(&read(&mut answer, LONGEST_BODY).await) {
+            let token = header(response.headers(), TOKEN_HEADER).and_then(|text| text.parse().ok());
+            if token.is_none() && is_web_page(&read_body(&mut response, MAX_BODY_BYTES).await) {
                 return Err(self.unusable("it answers with a web page, so it is no FleetLock server: correct fleet_lock.url"));
             }
             return Ok(token.unwrap_or_default());
         }
-        let retry_after = header(answer.headers(), RETRY_AFTER.as_str())
+        let retry_after = header(response.headers(), RETRY_AFTER.as_str())
             .and_then(|text| text.parse().ok())
             .map(Duration::from_secs);
-        let location = header(answer.headers(), LOCATION.as_str()).map(str::to_owned);
-        let body = read(&mut answer, LONGEST_BODY).await;
+        let location = header(response.headers(), LOCATION.as_str()).map(str::to_owned);
+        let body = read_body(&mut response, MAX_BODY_BYTES).await;
         let problem = serde_json::from_slice(&body)
-            .unwrap_or_else(|_| synthetic(status, location.as_deref(), &body));
-        Err(self.sort(status, problem, retry_after))
+            .unwrap_or_else(|_| problem_from_http_response(status, location.as_deref(), &body));
+        Err(self.classify_refusal(status, problem, retry_after))
     }
 
     /// Classifies an error response from any FleetLock server as busy, duplicate id, unreachable or
     /// unusable.
-    fn sort(&self, status: StatusCode, problem: Problem, retry_after: Option<Duration>) -> Refused {
-        let text = format!("{} {}", status.as_u16(), said(&problem));
-        if problem.kind == DUPLICATE {
-            Refused::Duplicate(Box::new(problem))
-        } else if BUSY.contains(&problem.kind.as_str())
+    fn classify_refusal(
+        &self,
+        status: StatusCode,
+        problem: FleetLockProblem,
+        retry_after: Option<Duration>,
+    ) -> LockRequestError {
+        let text = format!("{} {}", status.as_u16(), format_problem(&problem));
+        if problem.kind == KIND_DUPLICATE_ID {
+            LockRequestError::DuplicateId(Box::new(problem))
+        } else if BUSY_KINDS.contains(&problem.kind.as_str())
             || [StatusCode::LOCKED, StatusCode::CONFLICT].contains(&status)
         {
-            Refused::Busy { problem: Box::new(problem), retry_after }
+            LockRequestError::Busy { problem: Box::new(problem), retry_after }
         } else if status.is_server_error()
             || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
         {
@@ -257,45 +276,51 @@ impl Http {
     }
 
     /// Converts an unexpected refusal, such as that of an unlock, into a retryable store error.
-    pub(super) fn unwilling(&self, problem: &Problem) -> StoreError {
-        StoreError::Unreachable { what: format!("{}: {}", self.server.url, said(problem)) }
+    pub(super) fn retryable_error(&self, problem: &FleetLockProblem) -> StoreError {
+        StoreError::Unreachable {
+            message: format!("{}: {}", self.server.url, format_problem(problem)),
+        }
     }
 
-    fn unreachable(&self, what: &str) -> Refused {
-        Refused::Failed(StoreError::Unreachable { what: format!("{}: {what}", self.server.url) })
+    fn unreachable(&self, cause: &str) -> LockRequestError {
+        LockRequestError::Failed(StoreError::Unreachable {
+            message: format!("{}: {cause}", self.server.url),
+        })
     }
 
-    fn unusable(&self, what: &str) -> Refused {
-        Refused::Failed(StoreError::Unusable { what: format!("{}: {what}", self.server.url) })
+    fn unusable(&self, cause: &str) -> LockRequestError {
+        LockRequestError::Failed(StoreError::Unusable {
+            message: format!("{}: {cause}", self.server.url),
+        })
     }
 
     fn client(&self) -> Result<Client, http::HttpError> {
-        let mut known = self.client.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = known.as_ref() {
+        let mut cached = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = cached.as_ref() {
             return Ok(client.clone());
         }
-        let Server { ca_file, identity, timeout, .. } = &*self.server;
-        let client = http::client(&Peer {
+        let FleetLockServer { ca_file, identity, timeout, .. } = &*self.server;
+        let client = http::build_client(&HttpClientOptions {
             ca_file: ca_file.as_deref(),
             identity: identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path())),
             timeout: *timeout,
         })?;
-        *known = Some(client.clone());
+        *cached = Some(client.clone());
         Ok(client)
     }
 }
 
 /// Formats the server's error body as one line.
-pub(super) fn said(problem: &Problem) -> String {
+pub(super) fn format_problem(problem: &FleetLockProblem) -> String {
     format!("{}: {}", printable(&problem.kind), printable(&problem.value))
 }
 
 /// Reads a response body, and stops once it exceeds `limit` bytes.
-async fn read(answer: &mut reqwest::Response, longest: usize) -> Vec<u8> {
+async fn read_body(response: &mut reqwest::Response, limit: usize) -> Vec<u8> {
     let mut body = Vec::new();
-    while let Ok(Some(bytes)) = answer.chunk().await {
+    while let Ok(Some(bytes)) = response.chunk().await {
         body.extend_from_slice(&bytes);
-        if body.len() > longest {
+        if body.len() > limit {
             break;
         }
     }
@@ -314,24 +339,28 @@ fn is_web_page(body: &[u8]) -> bool {
 }
 
 /// Builds an error body for an HTTP response that does not follow the FleetLock protocol.
-fn synthetic(status: StatusCode, location: Option<&str>, body: &[u8]) -> Problem {
+fn problem_from_http_response(
+    status: StatusCode,
+    location: Option<&str>,
+    body: &[u8],
+) -> FleetLockProblem {
     let text = String::from_utf8_lossy(body);
     let value = match location {
         Some(location) => format!("redirected to {location}; use that address in fleet_lock.url"),
         None if text.trim().is_empty() => status.canonical_reason().unwrap_or("no text").to_owned(),
         None => text.trim().to_owned(),
     };
-    Problem { kind: format!("generic_http_{}", status.as_u16()), value, view: None }
+    FleetLockProblem { kind: format!("generic_http_{}", status.as_u16()), value, view: None }
 }
 
 /// Reduces untrusted text from the server to one line of limited length.
 fn printable(text: &str) -> String {
-    head(text, Replacement::Space, LONGEST_TEXT)
+    sanitized_prefix(text, Replacement::Space, MAX_SERVER_TEXT_LEN)
 }
 
 /// The URL of a FleetLock server, and the credentials and timing for requests to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct FleetLockServer {
     /// The server's base URL (`http://` or `https://`), to which the protocol's paths are appended.
     pub url: String,
     /// A file with a bearer token. It is read again for each request.

@@ -16,80 +16,85 @@ use std::{
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
-pub use self::{http::Server, kept::FILE as KEPT_FILE};
+pub use self::{http::FleetLockServer, retained_slot::FILE as RETAINED_SLOT_FILE};
 use lockkeeper_core::lock::{
-    change::{AdminOp, Change},
-    history::Entry,
-    semaphore::{Halt, Holder, Refusal, Slots, SlotsView, Ticket, Views},
+    change::{AdminOp, SemaphoreChange},
+    history::HistoryEntry,
+    semaphore::{GroupSemaphore, GroupView, GroupViews, Halt, Holder, SemaphoreRefusal, Ticket},
 };
 
 use self::{
-    http::{Caller, Http, Refused, Verb},
-    kept::{Kept, Note},
+    http::{ClientIdentity, FleetLockClient, LockOperation, LockRequestError},
+    retained_slot::{RetainedSlot, RetainedSlotFile},
 };
-use super::{error::StoreError, stored::Token};
+use super::{error::StoreError, stored::FencingToken};
 
 mod http;
-mod kept;
 mod records;
+mod retained_slot;
 pub mod wire;
 
 /// The upper limit for the delay between polls, whatever the server's `Retry-After` header says.
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const MAX_POLL_DELAY: Duration = Duration::from_secs(300);
 /// How long to wait before querying groups again at a server that does not support group queries.
-const LOOK_AGAIN: Duration = Duration::from_secs(600);
+const GROUP_QUERY_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// A lock store backed by a FleetLock server. Each claim is limited to one group.
 #[derive(Clone, Debug)]
 pub struct FleetLockStore {
-    http: Http,
+    http: FleetLockClient,
     interval: Duration,
     /// The id that this node uses at servers other than lockkeeper-hub.
-    elsewhere: Option<String>,
+    third_party_id: Option<String>,
     /// The file which records that this node keeps its slot because the server cannot halt the
     /// group.
-    kept: Option<Kept>,
-    known: Arc<Mutex<Known>>,
+    retained_slot_file: Option<RetainedSlotFile>,
+    cache: Arc<Mutex<ServerCache>>,
 }
 
 /// Cached results of earlier requests to the FleetLock server.
 #[derive(Debug)]
-struct Known {
+struct ServerCache {
     /// The group's state according to the last lock request, or that request's error.
-    last: Result<Views, StoreError>,
+    last_views: Result<GroupViews, StoreError>,
     /// When the server was last found not to support group queries.
-    blind: Option<Instant>,
+    groups_unsupported_since: Option<Instant>,
     /// When the server was last found not to accept node records.
-    deaf: Option<Instant>,
+    records_unsupported_since: Option<Instant>,
     /// The hub has reported that it sends the fleet's notifications.
-    hub_sends: bool,
+    hub_sends_notifications: bool,
 }
 
 impl FleetLockStore {
     /// Creates a store for the FleetLock `server`. Does not connect yet.
     #[must_use]
-    pub fn new(server: &Server) -> Self {
-        let known = Known { last: Ok(Views::new()), blind: None, deaf: None, hub_sends: false };
+    pub fn new(server: &FleetLockServer) -> Self {
+        let cache = ServerCache {
+            last_views: Ok(GroupViews::new()),
+            groups_unsupported_since: None,
+            records_unsupported_since: None,
+            hub_sends_notifications: false,
+        };
         Self {
-            http: Http::new(server),
+            http: FleetLockClient::new(server),
             interval: server.interval,
-            elsewhere: None,
-            kept: None,
-            known: Arc::new(Mutex::new(known)),
+            third_party_id: None,
+            retained_slot_file: None,
+            cache: Arc::new(Mutex::new(cache)),
         }
     }
 
     /// Sets the agent's state directory. If the server cannot halt a group, a file there records
     /// that this node keeps its slot after a failed update.
     #[must_use]
-    pub fn noting(self, state_dir: &Path) -> Self {
-        Self { kept: Some(Kept::within(state_dir)), ..self }
+    pub fn with_state_dir(self, state_dir: &Path) -> Self {
+        Self { retained_slot_file: Some(RetainedSlotFile::in_dir(state_dir)), ..self }
     }
 
     /// Sets the id that this node uses at servers other than lockkeeper-hub.
     #[must_use]
-    pub fn known_elsewhere_as(self, id: String) -> Self {
-        Self { elsewhere: Some(id), ..self }
+    pub fn with_third_party_id(self, id: String) -> Self {
+        Self { third_party_id: Some(id), ..self }
     }
 
     /// Polls the server until it grants a slot. The fencing token is 0 if the server sends none.
@@ -97,81 +102,85 @@ impl FleetLockStore {
         &self,
         groups: &[String],
         claim: &Holder,
-        seen: impl Fn(Result<Views, StoreError>),
-    ) -> Result<Token, StoreError> {
-        let group = self.only(groups)?;
-        let (mut told, mut id) = (None, None);
+        on_update: impl Fn(Result<GroupViews, StoreError>),
+    ) -> Result<FencingToken, StoreError> {
+        let group = self.single_group(groups)?;
+        let (mut last_reported, mut id) = (None, None);
         loop {
-            let pause = match self.ask(group, claim, &mut id).await {
+            let pause = match self.request_slot(group, claim, &mut id).await {
                 Ok(token) => {
-                    self.learn(Ok(Views::new()));
+                    self.cache_views(Ok(GroupViews::new()));
                     return Ok(token);
                 }
-                Err(Refused::Busy { problem, retry_after }) => {
+                Err(LockRequestError::Busy { problem, retry_after }) => {
                     let view = problem.view.clone().map(|view| self.with_own_id(view, claim));
-                    let view = view.unwrap_or_else(|| self.guess(claim, &problem));
-                    let views = Views::from([(group.to_owned(), view)]);
-                    self.learn(Ok(views.clone()));
-                    if told.as_ref() != Some(&views) {
-                        seen(Ok(views.clone()));
-                        told = Some(views);
+                    let view = view.unwrap_or_else(|| self.view_from_refusal(claim, &problem));
+                    let views = GroupViews::from([(group.to_owned(), view)]);
+                    self.cache_views(Ok(views.clone()));
+                    if last_reported.as_ref() != Some(&views) {
+                        on_update(Ok(views.clone()));
+                        last_reported = Some(views);
                     }
                     retry_after
                 }
-                Err(Refused::Duplicate(problem)) => {
+                Err(LockRequestError::DuplicateId(problem)) => {
                     let (node, view) = (claim.node.clone(), problem.view.as_ref());
                     let other = view.and_then(|view| view.slots.holder(&node));
                     let name = other.map_or(problem.value.clone(), |other| other.name.clone());
                     // The slot may be left over from an earlier request by this machine. Report the
                     // view, so that the agent can recognise and release it.
                     if let Some(view) = view {
-                        seen(Ok(Views::from([(group.to_owned(), view.clone())])));
+                        on_update(Ok(GroupViews::from([(group.to_owned(), view.clone())])));
                     }
-                    return Err(Refusal::DuplicateNode { node, name }.into());
+                    return Err(SemaphoreRefusal::DuplicateNode { node, name }.into());
                 }
-                Err(Refused::Failed(error @ StoreError::Unreachable { .. })) => {
-                    told = None;
-                    self.learn(Err(StoreError::Unreachable { what: error.to_string() }));
-                    seen(Err(error));
+                Err(LockRequestError::Failed(error @ StoreError::Unreachable { .. })) => {
+                    last_reported = None;
+                    self.cache_views(Err(StoreError::Unreachable { message: error.to_string() }));
+                    on_update(Err(error));
                     None
                 }
-                Err(Refused::Failed(error)) => return Err(error),
+                Err(LockRequestError::Failed(error)) => return Err(error),
             };
-            sleep(jittered(pause.unwrap_or(self.interval).min(LONGEST_PAUSE))).await;
+            sleep(jittered(pause.unwrap_or(self.interval).min(MAX_POLL_DELAY))).await;
         }
     }
 
     /// Sends one lock request. The client id is determined on the first call and cached in `id`, so
     /// that it stays the same throughout one wait.
-    async fn ask(
+    async fn request_slot(
         &self,
         group: &str,
         claim: &Holder,
         id: &mut Option<String>,
-    ) -> Result<Token, Refused> {
-        let known = match id {
-            Some(known) => known.clone(),
-            None => self.id_there(group, &claim.node).await.map_err(Refused::Failed)?,
+    ) -> Result<FencingToken, LockRequestError> {
+        let client_id = match id {
+            Some(client_id) => client_id.clone(),
+            None => self
+                .client_id_for_server(group, &claim.node)
+                .await
+                .map_err(LockRequestError::Failed)?,
         };
-        *id = Some(known.clone());
-        let caller = Caller { id: known, nonce: claim.nonce.clone(), name: claim.name.clone() };
-        self.http.post(Verb::Lock, group, caller).await
+        *id = Some(client_id.clone());
+        let caller =
+            ClientIdentity { id: client_id, nonce: claim.nonce.clone(), name: claim.name.clone() };
+        self.http.post(LockOperation::Lock, group, caller).await
     }
 
     /// Returns the id by which this FleetLock server should know the node.
-    async fn id_there(&self, group: &str, node: &str) -> Result<String, StoreError> {
-        match &self.elsewhere {
-            Some(elsewhere) if self.look(group).await?.is_none() => Ok(elsewhere.clone()),
+    async fn client_id_for_server(&self, group: &str, node: &str) -> Result<String, StoreError> {
+        match &self.third_party_id {
+            Some(id) if self.query_group(group).await?.is_none() => Ok(id.clone()),
             Some(_) | None => Ok(node.to_owned()),
         }
     }
 
     /// Replaces this node's third-party id in `view` with its node id. Early hub versions list the
     /// node under the third-party id.
-    fn with_own_id(&self, mut view: SlotsView, claim: &Holder) -> SlotsView {
+    fn with_own_id(&self, mut view: GroupView, claim: &Holder) -> GroupView {
         let holders = view.slots.holders.iter_mut().map(|holder| &mut holder.node);
         let ids = holders.chain(view.queue.iter_mut().map(|ticket| &mut ticket.node));
-        for id in ids.filter(|id| self.elsewhere.as_ref() == Some(id)) {
+        for id in ids.filter(|id| self.third_party_id.as_ref() == Some(id)) {
             id.clone_from(&claim.node);
         }
         view
@@ -179,18 +188,18 @@ impl FleetLockStore {
 
     /// Cancels a claim. FleetLock cannot tell whether a slot was granted, so this waits for any
     /// request in flight, always unlocks, and never returns a token.
-    pub(super) async fn leave(
+    pub(super) async fn leave_queues(
         &self,
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<Token>, StoreError> {
+    ) -> Result<Option<FencingToken>, StoreError> {
         self.release(groups, node, nonce).await.map(|()| None)
     }
 
     /// Always fails: FleetLock cannot report who holds a slot, and neither answer is safe to guess.
-    pub(super) fn held(&self) -> Result<Option<Token>, StoreError> {
-        Err(self.cannot("tell who holds a slot"))
+    pub(super) fn held_token(&self) -> Result<Option<FencingToken>, StoreError> {
+        Err(self.unsupported("tell who holds a slot"))
     }
 
     /// Releases the slot. The server decides on the group's settle time.
@@ -203,148 +212,164 @@ impl FleetLockStore {
         node: &str,
         nonce: &str,
     ) -> Result<(), StoreError> {
-        let group = self.only(groups)?;
-        if let Some(note) = self.note(group)? {
-            self.make_up_for(note).await?;
+        let group = self.single_group(groups)?;
+        if let Some(retained) = self.retained_slot(group)? {
+            self.retry_deferred_halt(retained).await?;
         }
         // Unlock under both ids, because the slot may have been taken with another version of the
         // agent or the hub.
-        for id in self.elsewhere.as_deref().into_iter().chain([node]) {
-            self.give_back(group, id, nonce).await?;
+        for id in self.third_party_id.as_deref().into_iter().chain([node]) {
+            self.send_unlock(group, id, nonce).await?;
         }
-        self.learn(Ok(Views::new()));
+        self.cache_views(Ok(GroupViews::new()));
         Ok(())
     }
 
-    async fn give_back(&self, group: &str, id: &str, nonce: &str) -> Result<(), StoreError> {
-        let caller = Caller { id: id.to_owned(), nonce: nonce.to_owned(), ..Caller::default() };
-        match self.http.post(Verb::Unlock, group, caller).await {
+    async fn send_unlock(&self, group: &str, id: &str, nonce: &str) -> Result<(), StoreError> {
+        let caller = ClientIdentity {
+            id: id.to_owned(),
+            nonce: nonce.to_owned(),
+            ..ClientIdentity::default()
+        };
+        match self.http.post(LockOperation::Unlock, group, caller).await {
             Ok(_) => Ok(()),
             // Some servers reject an unlock by a non-holder with "held by another". Either way, we
             // hold no slot.
-            Err(Refused::Busy { problem, .. }) if problem.kind == "lock_held" => Ok(()),
-            Err(Refused::Busy { problem, .. }) => Err(self.http.unwilling(&problem)),
-            Err(Refused::Duplicate(_)) => Ok(()),
-            Err(Refused::Failed(error)) => Err(error),
+            Err(LockRequestError::Busy { problem, .. }) if problem.kind == "lock_held" => Ok(()),
+            Err(LockRequestError::Busy { problem, .. }) => Err(self.http.retryable_error(&problem)),
+            Err(LockRequestError::DuplicateId(_)) => Ok(()),
+            Err(LockRequestError::Failed(error)) => Err(error),
         }
     }
 
     /// Retries the halt for which the slot was kept, since the server may support halts by now.
     /// Fails if it still does not.
-    async fn make_up_for(&self, note: Note) -> Result<(), StoreError> {
-        let reason = note.change.reason.clone();
-        if self.http.group(&note.group, Some(note.change)).await?.is_some() {
-            return self.forget();
+    async fn retry_deferred_halt(&self, retained: RetainedSlot) -> Result<(), StoreError> {
+        let reason = retained.change.reason.clone();
+        if self.http.group(&retained.group, Some(retained.change)).await?.is_some() {
+            return self.clear_retained_slot();
         }
-        let what = format!(
+        let message = format!(
             "an update failed on this machine ({reason}), and {} cannot halt the group: this machine keeps its \
                 slot to block the others, until you run `rebootctl resume` on it",
             self.http.url()
         );
-        Err(StoreError::Unreachable { what })
+        Err(StoreError::Unreachable { message })
     }
 
     /// Returns the group's state. If the server does not support group queries, returns the result
     /// of the last lock request, which may be empty.
-    pub(super) async fn view(&self, groups: &[String]) -> Result<Views, StoreError> {
-        let group = self.only(groups)?;
-        let mut views = match self.look(group).await? {
-            Some(view) => Views::from([(group.to_owned(), view)]),
-            None => self.last()?,
+    pub(super) async fn view(&self, groups: &[String]) -> Result<GroupViews, StoreError> {
+        let group = self.single_group(groups)?;
+        let mut views = match self.query_group(group).await? {
+            Some(view) => GroupViews::from([(group.to_owned(), view)]),
+            None => self.last_views()?,
         };
-        if let Some(note) = self.note(group)?
-            && let AdminOp::Halt { halt, .. } = note.change.op
+        if let Some(retained) = self.retained_slot(group)?
+            && let AdminOp::Halt { halt, .. } = retained.change.op
         {
             let view = views.entry(group.to_owned()).or_insert_with(|| {
-                let own = somebody(&halt.by, "keeps its slot because an update failed on this machine");
-                SlotsView {
-                    slots: Slots { holders: vec![own], ..Slots::default() },
-                    ..SlotsView::default()
+                let own = placeholder_holder(
+                    &halt.by,
+                    "keeps its slot because an update failed on this machine",
+                );
+                GroupView {
+                    slots: GroupSemaphore { holders: vec![own], ..GroupSemaphore::default() },
+                    ..GroupView::default()
                 }
             });
-            view.slots = view.slots.halted(halt);
+            view.slots = view.slots.with_halt(halt);
         }
         Ok(views)
     }
 
     /// Queries the group's state. Returns `None` if the server does not support group queries.
-    async fn look(&self, group: &str) -> Result<Option<SlotsView>, StoreError> {
-        if self.known().blind.is_some_and(|since| since.elapsed() < LOOK_AGAIN) {
+    async fn query_group(&self, group: &str) -> Result<Option<GroupView>, StoreError> {
+        if self
+            .cache()
+            .groups_unsupported_since
+            .is_some_and(|since| since.elapsed() < GROUP_QUERY_RETRY_INTERVAL)
+        {
             return Ok(None);
         }
-        let seen = self.http.group(group, None).await?;
-        self.known().blind = seen.is_none().then(Instant::now);
-        Ok(seen)
+        let view = self.http.group(group, None).await?;
+        self.cache().groups_unsupported_since = view.is_none().then(Instant::now);
+        Ok(view)
     }
 
     /// Returns the group's state according to the last lock request, or that request's error.
-    fn last(&self) -> Result<Views, StoreError> {
-        match &self.known().last {
+    fn last_views(&self) -> Result<GroupViews, StoreError> {
+        match &self.cache().last_views {
             Ok(views) => Ok(views.clone()),
-            Err(error) => Err(StoreError::Unreachable { what: error.to_string() }),
+            Err(error) => Err(StoreError::Unreachable { message: error.to_string() }),
         }
     }
 
     /// Returns the group's lock history. Fails if the server is not lockkeeper-hub.
-    pub(super) async fn history(&self, group: &str) -> Result<Vec<Entry>, StoreError> {
-        let said = self.http.history(group).await?;
-        said.ok_or_else(|| self.cannot("tell what happened to a group"))
+    pub(super) async fn history(&self, group: &str) -> Result<Vec<HistoryEntry>, StoreError> {
+        let history = self.http.history(group).await?;
+        history.ok_or_else(|| self.unsupported("tell what happened to a group"))
     }
 
     pub(super) fn groups(&self) -> Result<Vec<String>, StoreError> {
-        Ok(self.last()?.into_keys().collect())
+        Ok(self.last_views()?.into_keys().collect())
     }
 
     /// Applies an administrative change at lockkeeper-hub. Fails for other servers, and for changes
     /// that only the hub itself may make.
-    pub(super) async fn admin(
+    pub(super) async fn apply_change(
         &self,
         group: &str,
-        change: &Change,
-    ) -> Result<SlotsView, StoreError> {
+        change: &SemaphoreChange,
+    ) -> Result<GroupView, StoreError> {
         match &change.op {
             AdminOp::Halt { .. } | AdminOp::Resume | AdminOp::EndHalt(_) | AdminOp::Unlock(_) => {}
             AdminOp::SetMax(_) | AdminOp::Lock(_) | AdminOp::MarkOverdue { .. } => {
-                return Err(self.cannot("change a group: do it at the server"));
+                return Err(self.unsupported("change a group: do it at the server"));
             }
         }
         let changed = self.http.group(group, Some(change.clone())).await?;
-        if change.op == AdminOp::Resume && self.note(group)?.is_some() {
-            self.forget()?;
+        if change.op == AdminOp::Resume && self.retained_slot(group)?.is_some() {
+            self.clear_retained_slot()?;
             return Ok(changed.unwrap_or_default());
         }
-        changed.ok_or_else(|| self.helpless(group, &change.op))
+        changed.ok_or_else(|| self.needs_hub_error(group, &change.op))
     }
 
     pub(super) async fn halt_after_failure(
         &self,
         group: &str,
-        change: &Change,
+        change: &SemaphoreChange,
     ) -> Result<(), StoreError> {
         if self.http.group(group, Some(change.clone())).await?.is_some() {
             return Ok(());
         }
-        let Some(kept) = &self.kept else { return Err(self.helpless(group, &change.op)) };
-        tracing::warn!(url = self.http.url(), "the FleetLock server cannot halt the group: this node keeps its slot instead");
-        kept.keep(group, change)
+        let Some(file) = &self.retained_slot_file else {
+            return Err(self.needs_hub_error(group, &change.op));
+        };
+        tracing::warn!(
+            url = self.http.url(),
+            "the FleetLock server cannot halt the group: this node keeps its slot instead"
+        );
+        file.save(group, change)
     }
 
     /// Builds the error, with a workaround, for an operation that only lockkeeper-hub supports.
-    fn helpless(&self, group: &str, op: &AdminOp) -> StoreError {
+    fn needs_hub_error(&self, group: &str, op: &AdminOp) -> StoreError {
         let url = self.http.url().trim_end_matches('/');
-        let by_hand = |path: &str| {
+        let curl_command = |path: &str| {
             format!(
                 "curl -H 'fleet-lock-protocol: true' -d \
                  '{{\"client_params\":{{\"id\":\"by-hand\",\"group\":\"{group}\"}}}}' {url}{path}"
             )
         };
-        let what = match op {
+        let message = match op {
             AdminOp::Halt { .. } => format!(
                 "{url} cannot halt a group (lockkeeper-hub can), and nothing is halted. If the server has only \
                     one slot, you can stop the other machines by taking it manually: {} (use {} to release it). To \
                     stop a single machine, set strategy = \"off\" on it",
-                by_hand(wire::PRE_REBOOT),
-                wire::STEADY_STATE
+                curl_command(wire::PRE_REBOOT_PATH),
+                wire::STEADY_STATE_PATH
             ),
             AdminOp::Resume => format!(
                 "{url} cannot halt a group, so there is nothing to resume here. After a failed update, run \
@@ -358,57 +383,59 @@ impl FleetLockStore {
                 format!("{url}: FleetLock cannot change a group: do it at the server")
             }
         };
-        StoreError::Unusable { what }
+        StoreError::Unusable { message }
     }
 
-    fn note(&self, group: &str) -> Result<Option<Note>, StoreError> {
-        self.kept.as_ref().map_or(Ok(None), |kept| kept.of(group))
+    fn retained_slot(&self, group: &str) -> Result<Option<RetainedSlot>, StoreError> {
+        self.retained_slot_file.as_ref().map_or(Ok(None), |kept| kept.load(group))
     }
 
-    fn forget(&self) -> Result<(), StoreError> {
-        self.kept.as_ref().map_or(Ok(()), Kept::forget)
+    fn clear_retained_slot(&self) -> Result<(), StoreError> {
+        self.retained_slot_file.as_ref().map_or(Ok(()), RetainedSlotFile::remove)
     }
 
-    fn only<'a>(&self, groups: &'a [String]) -> Result<&'a str, StoreError> {
+    fn single_group<'a>(&self, groups: &'a [String]) -> Result<&'a str, StoreError> {
         match groups {
             [group] => Ok(group),
-            _ => Err(self.cannot("take slots of several groups at once: name one")),
+            _ => Err(self.unsupported("take slots of several groups at once: name one")),
         }
     }
 
-    fn learn(&self, last: Result<Views, StoreError>) {
-        self.known().last = last;
+    fn cache_views(&self, last: Result<GroupViews, StoreError>) {
+        self.cache().last_views = last;
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, ServerCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Builds an approximate view of the group from a refusal that includes no details.
-    fn guess(&self, claim: &Holder, problem: &wire::Problem) -> SlotsView {
-        let said = http::said(problem);
-        let mut slots = Slots::default();
-        if problem.kind == wire::HALTED {
-            slots = slots.halted(Halt {
-                reason: said,
+    fn view_from_refusal(&self, claim: &Holder, problem: &wire::FleetLockProblem) -> GroupView {
+        let summary = http::format_problem(problem);
+        let mut slots = GroupSemaphore::default();
+        if problem.kind == wire::KIND_HALTED {
+            slots = slots.with_halt(Halt {
+                reason: summary,
                 by: self.http.url().to_owned(),
                 since: Timestamp::UNIX_EPOCH,
                 release: None,
                 expires: None,
             });
         } else {
-            slots.holders.push(somebody(&format!("another node ({said})"), ""));
+            slots.holders.push(placeholder_holder(&format!("another node ({summary})"), ""));
         }
-        SlotsView { slots, queue: vec![Ticket::of(claim)], settling: false }
+        GroupView { slots, queue: vec![Ticket::from_claim(claim)], settling: false }
     }
 
-    pub(super) fn cannot(&self, what: &str) -> StoreError {
-        StoreError::Unusable { what: format!("{}: FleetLock cannot {what}", self.http.url()) }
+    pub(super) fn unsupported(&self, operation: &str) -> StoreError {
+        StoreError::Unusable {
+            message: format!("{}: FleetLock cannot {operation}", self.http.url()),
+        }
     }
 }
 
 /// Returns a placeholder for a slot holder whose identity is unknown.
-fn somebody(name: &str, reason: &str) -> Holder {
+fn placeholder_holder(name: &str, reason: &str) -> Holder {
     Holder {
         node: String::new(),
         name: name.to_owned(),
@@ -433,7 +460,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_vary_by_up_to_a_tenth_and_are_never_shorter() {
+    fn jitter_lengthens_pauses_by_at_most_a_tenth() {
         let pauses: Vec<_> = (0..100).map(|_| jittered(Duration::from_secs(10))).collect();
         let all = Duration::from_secs(10)..=Duration::from_secs(11);
         assert!(pauses.iter().all(|pause| all.contains(pause)), "{pauses:?}");

@@ -4,30 +4,30 @@
 use lockkeeper_core::{
     fleet::record::NodeRecord,
     lock::{
-        change::Change,
-        history::Entry,
-        semaphore::{SlotsView, is_group_name},
+        change::SemaphoreChange,
+        history::HistoryEntry,
+        semaphore::{GroupView, is_group_name},
     },
 };
 use serde::{Deserialize, Serialize};
 
 /// The FleetLock path that takes a slot. Repeating the request while holding the slot changes
 /// nothing.
-pub const PRE_REBOOT: &str = "/v1/pre-reboot";
+pub const PRE_REBOOT_PATH: &str = "/v1/pre-reboot";
 /// The FleetLock path that releases the client's slot, if it holds one.
-pub const STEADY_STATE: &str = "/v1/steady-state";
+pub const STEADY_STATE_PATH: &str = "/v1/steady-state";
 /// Hub extension: the path that shows, halts or resumes a group. See [`GroupRequest`].
-pub const GROUP: &str = "/v1/group";
+pub const GROUP_PATH: &str = "/v1/group";
 /// Hub extension: the path that accepts a machine's status record. See [`NodeRequest`].
-pub const NODE: &str = "/v1/node";
+pub const NODE_PATH: &str = "/v1/node";
 /// Hub extension: the path that lists all machines and groups.
-pub const FLEET: &str = "/v1/fleet";
+pub const FLEET_PATH: &str = "/v1/fleet";
 /// Hub extension: the path that lists the reasons why the hub cannot deliver notifications.
-pub const MESSAGES: &str = "/v1/messages";
+pub const MESSAGES_PATH: &str = "/v1/messages";
 /// Every FleetLock request carries this header, so that a stray redirect cannot produce a valid
 /// request.
-pub const HEADER: &str = "fleet-lock-protocol";
-pub const HEADER_VALUE: &str = "true";
+pub const PROTOCOL_HEADER: &str = "fleet-lock-protocol";
+pub const PROTOCOL_HEADER_VALUE: &str = "true";
 /// Hub extension: the response header with the fencing token of a granted slot. Other clients
 /// ignore it.
 pub const TOKEN_HEADER: &str = "fleet-lock-token";
@@ -43,31 +43,32 @@ pub const NAME_HEADER: &str = "fleet-lock-name";
 /// The nonce of every claim made over FleetLock. A shared value lets any hub instance release a
 /// slot that another granted, and distinguishes these claims from those of agents. The client's own
 /// nonce ([`NONCE_HEADER`]), if it sends one, is stored in the holder's `boot_id`.
-pub const NONCE: &str = "fleet-lock";
+pub const FLEET_LOCK_NONCE: &str = "fleet-lock";
 
 /// The maximum length of a client id. Zincati's ids have 32 bytes.
-pub const LONGEST_ID: usize = 256;
-pub const LONGEST_GROUP: usize = 128;
+pub const MAX_ID_BYTES: usize = 256;
+pub const MAX_GROUP_NAME_BYTES: usize = 128;
 
 /// FleetLock error kind: all slots are taken.
-pub const FULL: &str = "failed_lock_semaphore_full";
+pub const KIND_FULL: &str = "failed_lock_semaphore_full";
 /// FleetLock error kind: a slot is free, but other clients are ahead in the queue.
-pub const QUEUED: &str = "failed_lock_queued";
+pub const KIND_QUEUED: &str = "failed_lock_queued";
 /// FleetLock error kind: the group is halted until an administrator resumes it.
-pub const HALTED: &str = "failed_lock_halted";
+pub const KIND_HALTED: &str = "failed_lock_halted";
 /// FleetLock error kind: the group is in its settle time after a slot was released.
-pub const SETTLING: &str = "failed_lock_settling";
+pub const KIND_SETTLING: &str = "failed_lock_settling";
 /// FleetLock error kind: an agent or another machine already uses this id.
-pub const DUPLICATE: &str = "failed_lock_duplicate_id";
+pub const KIND_DUPLICATE_ID: &str = "failed_lock_duplicate_id";
 
 /// The error kinds which mean that a slot may be free later: those of the specification and the
 /// hub, poseidon's `lock_held`, and airlock's `failed_lock` (which it also uses for write
 /// conflicts).
-pub(crate) const BUSY: [&str; 6] = [FULL, QUEUED, HALTED, SETTLING, "lock_held", "failed_lock"];
+pub(crate) const BUSY_KINDS: [&str; 6] =
+    [KIND_FULL, KIND_QUEUED, KIND_HALTED, KIND_SETTLING, "lock_held", "failed_lock"];
 
 /// The body of a FleetLock lock or unlock request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
+pub struct LockRequest {
     pub client_params: ClientParams,
 }
 
@@ -78,7 +79,7 @@ pub struct GroupRequest {
     pub client_params: ClientParams,
     /// An optional change to the group: halting, resuming, or manually taking or freeing a slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub change: Option<Change>,
+    pub change: Option<SemaphoreChange>,
     /// Whether the response should include the group's history.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub history: bool,
@@ -86,12 +87,12 @@ pub struct GroupRequest {
 
 /// The hub's response to a [`GroupRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupAnswer {
+pub struct GroupResponse {
     /// The group's state after the requested change.
-    pub view: SlotsView,
+    pub view: GroupView,
     /// The group's lock history, oldest entry first, if it was requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub history: Vec<Entry>,
+    pub history: Vec<HistoryEntry>,
 }
 
 /// The body of a request to [`NODE_PATH`], which publishes a node's record. It has no
@@ -106,7 +107,7 @@ pub struct NodeRequest {
 
 /// The hub's response to a [`NodeRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct NodeAnswer {
+pub struct NodeResponse {
     /// Whether the hub sends the fleet's notifications, in which case the machine sends none.
     pub sends_messages: bool,
     /// If several machines use this node id, their host names.
@@ -125,26 +126,26 @@ pub struct ClientParams {
 
 /// The body of a FleetLock error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
+pub struct FleetLockProblem {
     /// A machine-readable error code.
     pub kind: String,
     /// A human-readable description of the error.
     pub value: String,
     /// Hub extension: the group's state when the lock was refused. Other clients ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub view: Option<SlotsView>,
+    pub view: Option<GroupView>,
 }
 
 /// Why the [`ClientParams`] of a FleetLock request are invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum BadParams {
+pub enum InvalidClientParams {
     #[error("client_params.id is empty")]
     EmptyId,
-    #[error("client_params.id has more than {LONGEST_ID} bytes")]
+    #[error("client_params.id has more than {MAX_ID_BYTES} bytes")]
     LongId,
     #[error("client_params.group is empty")]
     EmptyGroup,
-    #[error("client_params.group has more than {LONGEST_GROUP} bytes")]
+    #[error("client_params.group has more than {MAX_GROUP_NAME_BYTES} bytes")]
     LongGroup,
     #[error("client_params.group may have letters, digits, \".\" and \"-\" only")]
     GroupName,
@@ -153,21 +154,21 @@ pub enum BadParams {
 impl ClientParams {
     /// Returns the first problem with the client id or group name, if any.
     #[must_use]
-    pub fn mistake(&self) -> Option<BadParams> {
+    pub fn validation_error(&self) -> Option<InvalidClientParams> {
         if self.id.is_empty() {
-            return Some(BadParams::EmptyId);
+            return Some(InvalidClientParams::EmptyId);
         }
-        if self.id.len() > LONGEST_ID {
-            return Some(BadParams::LongId);
+        if self.id.len() > MAX_ID_BYTES {
+            return Some(InvalidClientParams::LongId);
         }
         if self.group.is_empty() {
-            return Some(BadParams::EmptyGroup);
+            return Some(InvalidClientParams::EmptyGroup);
         }
-        if self.group.len() > LONGEST_GROUP {
-            return Some(BadParams::LongGroup);
+        if self.group.len() > MAX_GROUP_NAME_BYTES {
+            return Some(InvalidClientParams::LongGroup);
         }
         if !is_group_name(&self.group) {
-            return Some(BadParams::GroupName);
+            return Some(InvalidClientParams::GroupName);
         }
         None
     }
@@ -178,27 +179,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_may_be_any_text_of_bounded_length_and_a_group_may_not() {
-        let good = |id: &str, group: &str| {
-            ClientParams { id: id.to_owned(), group: group.to_owned() }.mistake().is_none()
+    fn id_may_be_any_bounded_text_but_group_names_are_restricted() {
+        let is_valid = |id: &str, group: &str| {
+            ClientParams { id: id.to_owned(), group: group.to_owned() }.validation_error().is_none()
         };
-        assert!(good("a/b %\n\u{1f512}", "rack-1.Az"));
-        assert!(good(&"i".repeat(LONGEST_ID), &"g".repeat(LONGEST_GROUP)));
+        assert!(is_valid("a/b %\n\u{1f512}", "rack-1.Az"));
+        assert!(is_valid(&"i".repeat(MAX_ID_BYTES), &"g".repeat(MAX_GROUP_NAME_BYTES)));
         for (id, group) in
             [("", "g"), ("a", ""), ("a", "g/h"), ("a", "g_h"), ("a", "ä"), ("a", "g ")]
         {
-            assert!(!good(id, group), "{id:?} {group:?}");
+            assert!(!is_valid(id, group), "{id:?} {group:?}");
         }
-        assert!(!good(&"i".repeat(LONGEST_ID + 1), "g"));
-        assert!(!good("a", &"g".repeat(LONGEST_GROUP + 1)));
+        assert!(!is_valid(&"i".repeat(MAX_ID_BYTES + 1), "g"));
+        assert!(!is_valid("a", &"g".repeat(MAX_GROUP_NAME_BYTES + 1)));
     }
 
     #[test]
-    fn what_else_a_body_says_is_not_looked_at() {
+    fn unknown_and_optional_body_fields_are_ignored() {
         let text = r#"{"client_params":{"id":"a","group":"g","more":1},"other":[]}"#;
-        let request: Request = serde_json::from_str(text).unwrap();
+        let request: LockRequest = serde_json::from_str(text).unwrap();
         assert_eq!(request.client_params, ClientParams { id: "a".into(), group: "g".into() });
-        let problem: Problem = serde_json::from_str(r#"{"kind":"k","value":"v"}"#).unwrap();
+        let problem: FleetLockProblem =
+            serde_json::from_str(r#"{"kind":"k","value":"v"}"#).unwrap();
         assert_eq!(serde_json::to_string(&problem).unwrap(), r#"{"kind":"k","value":"v"}"#);
     }
 }

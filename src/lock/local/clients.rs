@@ -14,92 +14,100 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
     digest::hex,
-    fleet::{overview::Machine, record::Relayed},
+    fleet::{overview::FleetMachine, record::RelayedRecord},
 };
 use sha2::{Digest as _, Sha256};
 
 use crate::error::StoreError;
 
-const KEPT: SignedDuration = SignedDuration::from_hours(30 * 24);
+const RECORD_RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// Limits the number of records, so that clients that invent ids cannot fill memory and disk.
-const MOST: usize = 20_000;
+const MAX_RECORDS: usize = 20_000;
 
 /// The status records of a hub's clients, by node id.
 #[derive(Debug)]
-pub(crate) struct Clients {
-    folder: PathBuf,
-    records: Mutex<BTreeMap<String, Relayed>>,
+pub(crate) struct ClientRecords {
+    dir: PathBuf,
+    records: Mutex<BTreeMap<String, RelayedRecord>>,
 }
 
-impl Clients {
-    pub(super) fn open(folder: PathBuf) -> Self {
-        let files = fs::read_dir(&folder).into_iter().flatten().flatten();
+impl ClientRecords {
+    pub(super) fn open(dir: PathBuf) -> Self {
+        let files = fs::read_dir(&dir).into_iter().flatten().flatten();
         let read = |file: fs::DirEntry| {
-            serde_json::from_slice::<Relayed>(&fs::read(file.path()).ok()?).ok()
+            serde_json::from_slice::<RelayedRecord>(&fs::read(file.path()).ok()?).ok()
         };
         let records =
             files.filter_map(read).map(|relayed| (relayed.node.clone(), relayed)).collect();
-        Self { folder, records: Mutex::new(records) }
+        Self { dir, records: Mutex::new(records) }
     }
 
-    pub fn keep(&self, relayed: Relayed) -> Result<(), StoreError> {
+    pub fn insert(&self, relayed: RelayedRecord) -> Result<(), StoreError> {
         let mut records = self.records();
         if !records.contains_key(&relayed.node) {
             // Delete expired records occasionally, as new machines are added.
             if records.len().is_multiple_of(100) {
-                records
-                    .retain(|node, old| is_kept(old, relayed.heard) || self.remove(node).is_err());
+                records.retain(|node, old| {
+                    is_within_retention(old, relayed.received_at) || self.remove_file(node).is_err()
+                });
             }
-            if records.len() >= MOST {
+            if records.len() >= MAX_RECORDS {
                 return Err(StoreError::Unusable {
-                    what: format!("the embedded store keeps at most {MOST} records"),
+                    message: format!("the embedded store keeps at most {MAX_RECORDS} records"),
                 });
             }
         }
-        let written = fs::create_dir_all(&self.folder)
-            .and_then(|()| fs::write(self.file(&relayed.node), serde_json::to_vec(&relayed)?));
+        let written = fs::create_dir_all(&self.dir).and_then(|()| {
+            fs::write(self.record_path(&relayed.node), serde_json::to_vec(&relayed)?)
+        });
         records.insert(relayed.node.clone(), relayed);
-        written.map_err(|error| self.failed(&error))
+        written.map_err(|error| self.write_error(&error))
     }
 
     pub fn forget(&self, node: &str) -> Result<(), StoreError> {
         self.records().remove(node);
-        self.remove(node)
+        self.remove_file(node)
     }
 
-    pub fn get(&self, node: &str) -> Option<Relayed> {
+    pub fn get(&self, node: &str) -> Option<RelayedRecord> {
         self.records().get(node).cloned()
     }
 
-    pub fn machines(&self, now: Timestamp) -> BTreeMap<String, Machine> {
-        let machine = |relayed: &Relayed| (relayed.node.clone(), Machine::relayed(relayed, now));
-        self.records().values().filter(|relayed| is_kept(relayed, now)).map(machine).collect()
+    pub fn machines(&self, now: Timestamp) -> BTreeMap<String, FleetMachine> {
+        let machine = |relayed: &RelayedRecord| {
+            (relayed.node.clone(), FleetMachine::from_relayed(relayed, now))
+        };
+        self.records()
+            .values()
+            .filter(|relayed| is_within_retention(relayed, now))
+            .map(machine)
+            .collect()
     }
 
-    fn remove(&self, node: &str) -> Result<(), StoreError> {
-        match fs::remove_file(self.file(node)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.failed(&error)),
+    fn remove_file(&self, node: &str) -> Result<(), StoreError> {
+        match fs::remove_file(self.record_path(node)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.write_error(&error)),
             _ => Ok(()),
         }
     }
 
     /// Returns the path of a node's record. A node id may be any text, so the file is named after
     /// its digest.
-    fn file(&self, node: &str) -> PathBuf {
-        self.folder.join(hex(&Sha256::digest(node)))
+    fn record_path(&self, node: &str) -> PathBuf {
+        self.dir.join(hex(&Sha256::digest(node)))
     }
 
-    fn failed(&self, error: &io::Error) -> StoreError {
+    fn write_error(&self, error: &io::Error) -> StoreError {
         StoreError::Unreachable {
-            what: format!("cannot write in {}: {error}", self.folder.display()),
+            message: format!("cannot write in {}: {error}", self.dir.display()),
         }
     }
 
-    fn records(&self) -> MutexGuard<'_, BTreeMap<String, Relayed>> {
+    fn records(&self) -> MutexGuard<'_, BTreeMap<String, RelayedRecord>> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn is_kept(relayed: &Relayed, now: Timestamp) -> bool {
-    now.duration_since(relayed.heard) < KEPT
+fn is_within_retention(relayed: &RelayedRecord, now: Timestamp) -> bool {
+    now.duration_since(relayed.received_at) < RECORD_RETENTION
 }

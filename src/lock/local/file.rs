@@ -12,8 +12,8 @@ use std::{
 use lockkeeper_core::{
     fleet::record::NodeRecord,
     lock::{
-        history::Entry,
-        semaphore::{SCHEMA, Slots, Ticket},
+        history::HistoryEntry,
+        semaphore::{GroupSemaphore, SCHEMA, Ticket},
     },
 };
 use lockkeeper_host::state_file;
@@ -21,21 +21,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::StoreError,
-    stored::{Token, parse},
+    stored::{FencingToken, parse_versioned},
 };
 
 /// The number of most recent history entries that are kept for each group.
-const KEPT: usize = 500;
+const MAX_HISTORY_ENTRIES: usize = 500;
 
 /// All persistent data of a local lock store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Content {
+pub struct LocalLockData {
     /// The version of the stored format, as in [`Slots::schema`].
     pub schema: u32,
     /// The lock groups, by name.
-    pub groups: BTreeMap<String, Group>,
+    pub groups: BTreeMap<String, StoredGroup>,
     /// The most recently issued fencing token.
-    pub last_token: Token,
+    pub last_token: FencingToken,
     /// The status records that nodes have published, by node id.
     pub nodes: BTreeMap<String, NodeRecord>,
     /// The tickets of polling clients in queue order, each with the name of its group.
@@ -45,15 +45,15 @@ pub struct Content {
 
 /// The persistent state of one lock group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
-    pub slots: Slots,
+pub struct StoredGroup {
+    pub slots: GroupSemaphore,
     /// The fencing token of each slot holder, by node id.
-    pub tokens: BTreeMap<String, Token>,
+    pub tokens: BTreeMap<String, FencingToken>,
     /// The group's lock history, oldest entry first.
-    pub history: Vec<Entry>,
+    pub history: Vec<HistoryEntry>,
 }
 
-impl Default for Content {
+impl Default for LocalLockData {
     fn default() -> Self {
         Self {
             schema: SCHEMA,
@@ -65,26 +65,29 @@ impl Default for Content {
     }
 }
 
-impl Content {
+impl LocalLockData {
     /// Parses the stored JSON, and refuses a newer schema. `location` is used in error messages.
-    pub fn parse(bytes: &[u8], place: &str) -> Result<Self, StoreError> {
-        parse(bytes, place)
+    pub fn parse(bytes: &[u8], location: &str) -> Result<Self, StoreError> {
+        parse_versioned(bytes, location)
     }
 
     /// Returns the semaphore of `group`, or an empty one if the group is unknown.
-    pub(super) fn slots(&self, group: &str) -> Slots {
+    pub(super) fn slots(&self, group: &str) -> GroupSemaphore {
         self.groups.get(group).map(|group| group.slots.clone()).unwrap_or_default()
     }
 
     /// Returns the fencing token of the claim's slot in `group`, if it holds one.
-    pub(super) fn token(&self, group: &str, node: &str, nonce: &str) -> Option<Token> {
-        let group = self.groups.get(group).filter(|group| group.slots.held_by(node, nonce))?;
+    pub(super) fn token(&self, group: &str, node: &str, nonce: &str) -> Option<FencingToken> {
+        let group = self.groups.get(group).filter(|group| group.slots.is_held_by(node, nonce))?;
         Some(group.tokens.get(node).copied().unwrap_or(self.last_token))
     }
 
     /// Stores changed semaphores and appends their history entries. A new holder gets the next
     /// fencing token, which is the same in all groups.
-    pub(super) fn set(&mut self, changes: BTreeMap<String, (Slots, Entry)>) {
+    pub(super) fn update_groups(
+        &mut self,
+        changes: BTreeMap<String, (GroupSemaphore, HistoryEntry)>,
+    ) {
         let token = self.last_token + 1;
         for (name, (slots, entry)) in changes {
             let group = self.groups.entry(name).or_default();
@@ -97,7 +100,7 @@ impl Content {
             }
             group.slots = slots;
             group.history.push(entry);
-            let old = group.history.len().saturating_sub(KEPT);
+            let old = group.history.len().saturating_sub(MAX_HISTORY_ENTRIES);
             group.history.drain(..old);
         }
     }
@@ -107,13 +110,13 @@ impl Content {
 ///
 /// # Errors
 /// `Unusable` if the file cannot be read or parsed.
-pub(super) fn read(path: &Path) -> Result<Content, StoreError> {
+pub(super) fn read_lock_data(path: &Path) -> Result<LocalLockData, StoreError> {
     match fs::read(path) {
-        Ok(bytes) => parse(&bytes, &path.display().to_string()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Content::default()),
-        Err(error) => {
-            Err(StoreError::Unusable { what: format!("cannot read {}: {error}", path.display()) })
-        }
+        Ok(bytes) => parse_versioned(&bytes, &path.display().to_string()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LocalLockData::default()),
+        Err(error) => Err(StoreError::Unusable {
+            message: format!("cannot read {}: {error}", path.display()),
+        }),
     }
 }
 
@@ -123,31 +126,31 @@ pub(super) fn read(path: &Path) -> Result<Content, StoreError> {
 /// # Errors
 /// Any error from `edit`; `Unusable` if the file cannot be parsed; `Unreachable` if it cannot be
 /// written, because a full disk may have space later.
-pub(super) fn change<T>(
+pub(super) fn update_lock_data<T>(
     path: &Path,
-    edit: impl FnOnce(&mut Content) -> Result<T, StoreError>,
+    edit: impl FnOnce(&mut LocalLockData) -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
     let failed = |error: io::Error| StoreError::Unreachable {
-        what: format!("cannot write {}: {error}", path.display()),
+        message: format!("cannot write {}: {error}", path.display()),
     };
-    let _alone = lock(path).map_err(failed)?;
-    let before = read(path)?;
+    let _lock = lock_exclusively(path).map_err(failed)?;
+    let before = read_lock_data(path)?;
     let mut content = before.clone();
-    let answer = edit(&mut content)?;
+    let result = edit(&mut content)?;
     if content != before {
         let text = serde_json::to_vec(&content).map_err(|error| failed(error.into()))?;
         state_file::replace(path, &text, 0o644).map_err(failed)?;
     }
-    Ok(answer)
+    Ok(result)
 }
 
 /// Locks a separate `.lock` file, because the data file itself gets replaced. Read access suffices,
 /// so it does not matter which user created the lock file.
-fn lock(path: &Path) -> io::Result<File> {
-    let beside = suffixed(path, ".lock");
-    let file = match File::open(&beside) {
+fn lock_exclusively(path: &Path) -> io::Result<File> {
+    let lock_path = with_suffix(path, ".lock");
+    let file = match File::open(&lock_path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            OpenOptions::new().write(true).create(true).truncate(false).mode(0o644).open(&beside)
+            OpenOptions::new().write(true).create(true).truncate(false).mode(0o644).open(&lock_path)
         }
         found => found,
     }?;
@@ -155,7 +158,7 @@ fn lock(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-fn suffixed(path: &Path, suffix: &str) -> PathBuf {
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
@@ -166,26 +169,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_that_changes_nothing_does_not_write() {
+    fn unchanged_data_is_not_written() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("slots.json");
-        change(&path, |_| Ok(())).unwrap();
+        update_lock_data(&path, |_| Ok(())).unwrap();
         assert!(!path.exists());
-        change(&path, |c| {
+        update_lock_data(&path, |c| {
             c.last_token = 3;
             Ok(())
         })
         .unwrap();
-        assert_eq!(read(&path).unwrap().last_token, 3);
+        assert_eq!(read_lock_data(&path).unwrap().last_token, 3);
     }
 
     #[test]
-    fn a_file_of_a_newer_schema_or_of_another_kind_is_left_alone() {
+    fn newer_or_unparsable_file_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("slots.json");
         for text in [r#"{"schema":9}"#, "", "not json"] {
             fs::write(&path, text).unwrap();
-            let error = change(&path, |c| {
+            let error = update_lock_data(&path, |c| {
                 c.last_token = 3;
                 Ok(())
             });
@@ -195,10 +198,10 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_not_there_is_told_with_the_path() {
+    fn missing_directory_error_names_the_path() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("none/slots.json");
-        let error = change(&path, |_| Ok(())).unwrap_err();
+        let error = update_lock_data(&path, |_| Ok(())).unwrap_err();
         assert!(error.to_string().starts_with(&format!("cannot write {}", path.display())));
     }
 }

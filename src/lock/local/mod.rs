@@ -15,9 +15,9 @@ use std::{
 use lockkeeper_core::{
     fleet::record::NodeRecord,
     lock::{
-        change::Change,
-        history::{Entry, What},
-        semaphore::{Holder, Refusal, Slots, SlotsView, Ticket, Views},
+        change::SemaphoreChange,
+        history::{HistoryAction, HistoryEntry},
+        semaphore::{GroupSemaphore, GroupView, GroupViews, Holder, SemaphoreRefusal, Ticket},
     },
 };
 use lockkeeper_host::clock;
@@ -27,18 +27,18 @@ use tokio::{
 };
 
 use self::{
-    clients::Clients,
-    queue::{Alive, Queue},
-    storage::Storage,
+    clients::ClientRecords,
+    queue::{WaitQueue, WaiterHandle},
+    storage::LocalBackend,
 };
 pub use self::{
-    file::{Content, Group},
-    storage::{Database, Edit},
+    file::{LocalLockData, StoredGroup},
+    storage::{LockDataEdit, LockDatabase},
 };
 use super::{
     error::StoreError,
-    poll::Polled,
-    stored::{Token, dated},
+    poll::PollOutcome,
+    stored::{FencingToken, with_admission_time},
 };
 
 mod clients;
@@ -48,36 +48,36 @@ mod storage;
 
 /// How often a waiter reads the file again, because another process, such as an administrator's
 /// command, may have changed it.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A lock store that keeps its semaphores on this machine.
 #[derive(Clone, Debug)]
 pub struct LocalStore {
-    storage: Storage,
-    room: Arc<Room>,
-    clients: Option<Arc<Clients>>,
+    storage: LocalBackend,
+    shared: Arc<SharedQueueState>,
+    clients: Option<Arc<ClientRecords>>,
 }
 
 /// The in-memory state of a local lock store, shared by its clones.
 #[derive(Debug)]
-struct Room {
-    queue: Mutex<Queue>,
+struct SharedQueueState {
+    queue: Mutex<WaitQueue>,
     /// A change counter that wakes the waiters.
     changes: watch::Sender<u64>,
 }
 
 /// Keeps one `acquire` call in the queue. Dropping it removes the ticket and wakes the other
 /// waiters.
-struct Stay<'a> {
+struct QueueGuard<'a> {
     store: &'a LocalStore,
-    alive: Alive,
+    handle: WaiterHandle,
 }
 
-impl Drop for Stay<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
         // Leave the queue before waking the other waiters.
-        self.alive = Alive::default();
-        self.store.wake();
+        self.handle = WaiterHandle::default();
+        self.store.wake_waiters();
     }
 }
 
@@ -86,102 +86,102 @@ impl LocalStore {
     /// times are in memory, and are shared only between clones of the store.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self::on(Storage::File(path.into()), Queue::default())
+        Self::from_storage(LocalBackend::File(path.into()), WaitQueue::default())
     }
 
     /// Creates a store in `database`, with the status records of the hub's clients in the directory
     /// `clients`. Clients that were polling before a restart keep their queue positions if they
     /// poll again within `ttl`.
     pub fn with_database(
-        database: Arc<dyn Database>,
+        database: Arc<dyn LockDatabase>,
         clients: PathBuf,
         ttl: Duration,
     ) -> Result<Self, StoreError> {
-        let (mut queue, until) = (Queue::default(), Instant::now() + ttl);
+        let (mut queue, until) = (WaitQueue::default(), Instant::now() + ttl);
         for (group, ticket) in &database.content()?.pollers {
             queue.join_until(group, ticket.clone(), until)?;
         }
-        let clients = Some(Arc::new(Clients::open(clients)));
-        Ok(Self { clients, ..Self::on(Storage::Database(database), queue) })
+        let clients = Some(Arc::new(ClientRecords::open(clients)));
+        Ok(Self { clients, ..Self::from_storage(LocalBackend::Database(database), queue) })
     }
 
     /// Returns the status records of a hub's clients, or `None` for a file-backed store.
-    pub(super) fn clients(&self) -> Option<&Clients> {
+    pub(super) fn clients(&self) -> Option<&ClientRecords> {
         self.clients.as_deref()
     }
 
     /// Checks that the storage is writable, as far as is known. If the last write failed, tries
     /// another one.
-    pub fn writable(&self) -> Result<(), StoreError> {
-        self.storage.writable()
+    pub fn check_writable(&self) -> Result<(), StoreError> {
+        self.storage.check_writable()
     }
 
-    fn on(storage: Storage, queue: Queue) -> Self {
-        let room = Room { queue: Mutex::new(queue), changes: watch::Sender::new(0) };
-        Self { storage, room: Arc::new(room), clients: None }
+    fn from_storage(storage: LocalBackend, queue: WaitQueue) -> Self {
+        let shared = SharedQueueState { queue: Mutex::new(queue), changes: watch::Sender::new(0) };
+        Self { storage, shared: Arc::new(shared), clients: None }
     }
 
     pub(super) async fn acquire(
         &self,
         groups: &[String],
         claim: &Holder,
-        seen: impl Fn(Result<Views, StoreError>),
-    ) -> Result<Token, StoreError> {
+        on_update: impl Fn(Result<GroupViews, StoreError>),
+    ) -> Result<FencingToken, StoreError> {
         let since = Instant::now();
-        let stay = Stay { store: self, alive: Alive::default() };
-        let mut changes = self.room.changes.subscribe();
-        let mut told = None;
+        let guard = QueueGuard { store: self, handle: WaiterHandle::default() };
+        let mut changes = self.shared.changes.subscribe();
+        let mut last_reported = None;
         loop {
             changes.mark_unchanged();
-            match self.enter(groups, claim, &stay.alive, since) {
+            match self.enqueue_and_try_admit(groups, claim, &guard.handle, since) {
                 Ok(Some(token)) => return Ok(token),
                 Ok(None) => {
                     let views = self.view(groups)?;
-                    if told.as_ref() != Some(&views) {
-                        seen(Ok(views.clone()));
-                        told = Some(views);
+                    if last_reported.as_ref() != Some(&views) {
+                        on_update(Ok(views.clone()));
+                        last_reported = Some(views);
                     }
                 }
                 Err(error @ StoreError::Unreachable { .. }) => {
-                    told = None;
-                    seen(Err(error));
+                    last_reported = None;
+                    on_update(Err(error));
                 }
                 Err(error) => return Err(error),
             }
             tokio::select! {
                 _ = changes.changed() => {}
-                () = sleep(self.pause(groups)) => {}
+                () = sleep(self.recheck_delay(groups)) => {}
             }
         }
     }
 
     /// Joins the queue, and takes a slot in every group if it is the claim's turn. Succeeds at once
     /// if the claim already holds the slots.
-    fn enter(
+    fn enqueue_and_try_admit(
         &self,
         groups: &[String],
         claim: &Holder,
-        alive: &Alive,
+        handle: &WaiterHandle,
         since: Instant,
-    ) -> Result<Option<Token>, StoreError> {
+    ) -> Result<Option<FencingToken>, StoreError> {
         let mut queue = self.queue();
-        queue.join(groups, claim, alive)?;
-        self.attempt(&mut queue, groups, claim, since)
+        queue.join(groups, claim, handle)?;
+        self.try_admit(&mut queue, groups, claim, since)
     }
 
     /// Takes a slot in every group for a queued claim, if it is that claim's turn.
-    fn attempt(
+    fn try_admit(
         &self,
-        queue: &mut Queue,
+        queue: &mut WaitQueue,
         groups: &[String],
         claim: &Holder,
         since: Instant,
-    ) -> Result<Option<Token>, StoreError> {
-        let turn = queue.is_head(groups, claim)
-            && groups.iter().all(|group| queue.settling(group).is_none());
+    ) -> Result<Option<FencingToken>, StoreError> {
+        let is_our_turn = queue.is_head(groups, claim)
+            && groups.iter().all(|group| queue.remaining_settle_time(group).is_none());
         let mut pollers = queue.pollers();
         let token = self.storage.change(|content| {
-            let token = admit(content, groups, claim, turn.then_some(since))?;
+            let token = admit(content, groups, claim, is_our_turn.then_some(since))?;
             if token.is_some() {
                 pollers
                     .retain(|(group, ticket)| ticket.node != claim.node || !groups.contains(group));
@@ -190,7 +190,7 @@ impl LocalStore {
             Ok(token)
         })?;
         if token.is_some() {
-            queue.admitted(groups, claim);
+            queue.remove_admitted(groups, claim);
         }
         Ok(token)
     }
@@ -200,23 +200,23 @@ impl LocalStore {
         group: &str,
         claim: &Holder,
         ttl: Duration,
-    ) -> Result<Polled, StoreError> {
+    ) -> Result<PollOutcome, StoreError> {
         let now = Instant::now();
         let groups = [group.to_owned()];
         let mut queue = self.queue();
-        queue.join_until(group, Ticket::of(claim), now + ttl)?;
-        if let Some(token) = self.attempt(&mut queue, &groups, claim, now)? {
-            return Ok(Polled::Granted(token));
+        queue.join_until(group, Ticket::from_claim(claim), now + ttl)?;
+        if let Some(token) = self.try_admit(&mut queue, &groups, claim, now)? {
+            return Ok(PollOutcome::Granted(token));
         }
-        let slots = effective(&self.storage.read()?.slots(group));
-        let settling = queue.settling(group).is_some();
+        let slots = without_expired_halts(&self.storage.read()?.slots(group));
+        let settling = queue.remaining_settle_time(group).is_some();
         let tickets = queue.tickets(group);
         let ahead = tickets.iter().take_while(|t| t.node != claim.node).count() as u64;
         let queue = tickets.into_iter().filter(|t| t.node == claim.node).collect();
-        Ok(Polled::Waiting { ahead, view: SlotsView { slots, queue, settling } })
+        Ok(PollOutcome::Waiting { ahead, view: GroupView { slots, queue, settling } })
     }
 
-    pub(super) fn depart(
+    pub(super) fn end_polled_claim(
         &self,
         group: &str,
         node: &str,
@@ -224,45 +224,45 @@ impl LocalStore {
         settle: Duration,
     ) -> Result<bool, StoreError> {
         let groups = [group.to_owned()];
-        let held = self.held(&groups, node, nonce)?.is_some();
+        let held = self.held_token(&groups, node, nonce)?.is_some();
         if self.queue().leave_group(group, node, nonce) {
             let pollers = self.queue().pollers();
             self.storage.change(|content| {
                 content.pollers = pollers;
                 Ok(())
             })?;
-            self.wake();
+            self.wake_waiters();
         }
         self.release(&groups, node, nonce, settle).map(|()| held)
     }
 
     /// Returns how long a waiter sleeps before checking again, if no change wakes it.
-    fn pause(&self, groups: &[String]) -> Duration {
+    fn recheck_delay(&self, groups: &[String]) -> Duration {
         let queue = self.queue();
-        let settles = groups.iter().filter_map(|group| queue.settling(group));
-        settles.fold(LOOK_AGAIN, Duration::min)
+        let settles = groups.iter().filter_map(|group| queue.remaining_settle_time(group));
+        settles.fold(REFRESH_INTERVAL, Duration::min)
     }
 
-    pub(super) fn leave(
+    pub(super) fn leave_queues(
         &self,
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<Token>, StoreError> {
+    ) -> Result<Option<FencingToken>, StoreError> {
         self.queue().leave(node, nonce);
-        self.wake();
+        self.wake_waiters();
         let content = self.storage.read()?;
         Ok(groups.iter().filter_map(|group| content.token(group, node, nonce)).max())
     }
 
-    pub(super) fn held(
+    pub(super) fn held_token(
         &self,
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<Token>, StoreError> {
+    ) -> Result<Option<FencingToken>, StoreError> {
         let content = self.storage.read()?;
-        Ok(held(&content, groups, node, nonce))
+        Ok(token_if_held(&content, groups, node, nonce))
     }
 
     pub(super) fn release(
@@ -272,26 +272,27 @@ impl LocalStore {
         nonce: &str,
         settle: Duration,
     ) -> Result<(), StoreError> {
-        let left = self.storage.change(|content| Ok(give_back(content, groups, node, nonce)))?;
+        let released =
+            self.storage.change(|content| Ok(release_slots(content, groups, node, nonce)))?;
         if !settle.is_zero() {
             let until = Instant::now() + settle;
-            for group in &left {
-                self.queue().settle(group, until);
+            for group in &released {
+                self.queue().start_settle_time(group, until);
             }
         }
-        if !left.is_empty() {
-            self.wake();
+        if !released.is_empty() {
+            self.wake_waiters();
         }
         Ok(())
     }
 
-    pub(super) fn view(&self, groups: &[String]) -> Result<Views, StoreError> {
+    pub(super) fn view(&self, groups: &[String]) -> Result<GroupViews, StoreError> {
         let content = self.storage.read()?;
         let mut queue = self.queue();
-        let mut view = |group: &String| SlotsView {
-            slots: effective(&content.slots(group)),
+        let mut view = |group: &String| GroupView {
+            slots: without_expired_halts(&content.slots(group)),
             queue: queue.tickets(group),
-            settling: queue.settling(group).is_some(),
+            settling: queue.remaining_settle_time(group).is_some(),
         };
         Ok(groups.iter().map(|group| (group.clone(), view(group))).collect())
     }
@@ -303,49 +304,58 @@ impl LocalStore {
         Ok(all.into_iter().collect())
     }
 
-    pub(super) fn admin(&self, group: &str, change: &Change) -> Result<SlotsView, StoreError> {
+    pub(super) fn apply_change(
+        &self,
+        group: &str,
+        change: &SemaphoreChange,
+    ) -> Result<GroupView, StoreError> {
         self.storage.change(|content| {
-            let slots = effective(&content.slots(group));
+            let slots = without_expired_halts(&content.slots(group));
             let next = change.apply(&slots)?;
             if next != slots {
-                let entry = change.entry(&slots, clock::wall());
-                content.set([(group.to_owned(), (next, entry))].into());
+                let entry = change.history_entry(&slots, clock::wall());
+                content.update_groups([(group.to_owned(), (next, entry))].into());
             }
             Ok(())
         })?;
-        self.wake();
+        self.wake_waiters();
         let views = self.view(&[group.to_owned()])?;
         Ok(views.into_values().next().unwrap_or_default())
     }
 
-    pub(super) fn history(&self, group: &str) -> Result<Vec<Entry>, StoreError> {
+    pub(super) fn history(&self, group: &str) -> Result<Vec<HistoryEntry>, StoreError> {
         let content = self.storage.read()?;
         Ok(content.groups.get(group).map(|group| group.history.clone()).unwrap_or_default())
     }
 
-    pub(super) fn publish(&self, node: &str, record: &NodeRecord) -> Result<(), StoreError> {
+    pub(super) fn publish_record(&self, node: &str, record: &NodeRecord) -> Result<(), StoreError> {
         self.storage.change(|content| {
             content.nodes.insert(node.to_owned(), record.clone());
             Ok(())
         })
     }
 
-    pub(super) fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
+    pub(super) fn node_records(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
         Ok(self.storage.read()?.nodes.clone())
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.room.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queue(&self) -> MutexGuard<'_, WaitQueue> {
+        self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wake(&self) {
-        self.room.changes.send_modify(|changes| *changes += 1);
+    fn wake_waiters(&self) {
+        self.shared.changes.send_modify(|changes| *changes += 1);
     }
 }
 
 /// Returns the claim's fencing token if it holds a slot in all `groups`.
-fn held(content: &Content, groups: &[String], node: &str, nonce: &str) -> Option<Token> {
-    let tokens: Option<Vec<Token>> =
+fn token_if_held(
+    content: &LocalLockData,
+    groups: &[String],
+    node: &str,
+    nonce: &str,
+) -> Option<FencingToken> {
+    let tokens: Option<Vec<FencingToken>> =
         groups.iter().map(|group| content.token(group, node, nonce)).collect();
     tokens?.into_iter().max()
 }
@@ -353,49 +363,59 @@ fn held(content: &Content, groups: &[String], node: &str, nonce: &str) -> Option
 /// Gives `claim` a slot in all `groups` if possible. `turn` is the time at which the claim started
 /// waiting, or `None` if it is not yet its turn.
 fn admit(
-    content: &mut Content,
+    content: &mut LocalLockData,
     groups: &[String],
     claim: &Holder,
     turn: Option<Instant>,
-) -> Result<Option<Token>, StoreError> {
+) -> Result<Option<FencingToken>, StoreError> {
     let (node, nonce) = (&claim.node, &claim.nonce);
-    if let Some(token) = held(content, groups, node, nonce) {
+    if let Some(token) = token_if_held(content, groups, node, nonce) {
         return Ok(Some(token));
     }
     // Release any partial set of slots: holding some while waiting for the rest could deadlock.
-    give_back(content, groups, node, nonce);
+    release_slots(content, groups, node, nonce);
     let mut next = BTreeMap::new();
     for group in groups {
-        match (effective(&content.slots(group)).admit(claim, 0), turn) {
-            (Err(refusal @ Refusal::DuplicateNode { .. }), _) => return Err(refusal.into()),
+        match (without_expired_halts(&content.slots(group)).admit(claim, 0), turn) {
+            (Err(refusal @ SemaphoreRefusal::DuplicateNode { .. }), _) => {
+                return Err(refusal.into());
+            }
             (Ok(slots), Some(since)) => {
-                let entry = Entry::own(What::Locked, claim, clock::wall());
-                next.insert(group.clone(), (dated(slots, claim, since.elapsed()), entry));
+                let entry = HistoryEntry::from_holder(HistoryAction::Locked, claim, clock::wall());
+                next.insert(
+                    group.clone(),
+                    (with_admission_time(slots, claim, since.elapsed()), entry),
+                );
             }
             (Ok(_) | Err(_), _) => return Ok(None),
         }
     }
-    content.set(next);
-    Ok(held(content, groups, node, nonce))
+    content.update_groups(next);
+    Ok(token_if_held(content, groups, node, nonce))
 }
 
 /// Removes the claim from the holders of `groups`, and returns the groups in which it held a slot.
-fn give_back(content: &mut Content, groups: &[String], node: &str, nonce: &str) -> Vec<String> {
+fn release_slots(
+    content: &mut LocalLockData,
+    groups: &[String],
+    node: &str,
+    nonce: &str,
+) -> Vec<String> {
     let mut next = BTreeMap::new();
     for group in groups {
         let slots = content.slots(group);
         if let Some(holder) = slots.holder(node).filter(|holder| holder.nonce == nonce) {
-            let entry = Entry::own(What::Unlocked, holder, clock::wall());
-            next.insert(group.clone(), (slots.without(node), entry));
+            let entry = HistoryEntry::from_holder(HistoryAction::Unlocked, holder, clock::wall());
+            next.insert(group.clone(), (slots.without_holder(node), entry));
         }
     }
-    let left = next.keys().cloned().collect();
-    content.set(next);
-    left
+    let released = next.keys().cloned().collect();
+    content.update_groups(next);
+    released
 }
 
 /// Returns the semaphore without its expired halts. The local wall clock is sufficient, because no
 /// other machine's clock is involved.
-fn effective(slots: &Slots) -> Slots {
+fn without_expired_halts(slots: &GroupSemaphore) -> GroupSemaphore {
     slots.retain_halts(|halt| halt.expires.is_none_or(|at| clock::wall() < at))
 }

@@ -6,45 +6,47 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::lock::semaphore::{Holder, Refusal, Ticket};
+use lockkeeper_core::lock::semaphore::{Holder, SemaphoreRefusal, Ticket};
 use tokio::time::Instant;
 
 /// A handle that keeps a waiter's ticket in the queue. The ticket expires when all its handles are
 /// dropped.
-pub(super) type Alive = Arc<()>;
+pub(super) type WaiterHandle = Arc<()>;
 
 /// The waiting claims in arrival order, and the end of each group's settle time.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
-    entries: Vec<Entry>,
+pub(super) struct WaitQueue {
+    entries: Vec<QueueEntry>,
     settle_until: BTreeMap<String, Instant>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct QueueEntry {
     ticket: Ticket,
     groups: Vec<String>,
     waiters: Vec<Weak<()>>,
     /// The expiry time of a polling client's ticket, which has no waiter handles.
-    until: Option<Instant>,
+    expires_at: Option<Instant>,
 }
 
-impl Queue {
+impl WaitQueue {
     /// Queues a ticket for `claim` in `groups` unless it is already queued, and keeps it there
     /// while `waiter` lives. Fails if another installation is queued under the same node id.
     pub(super) fn join(
         &mut self,
         groups: &[String],
         claim: &Holder,
-        waiter: &Alive,
-    ) -> Result<(), Refusal> {
-        self.bury();
+        waiter: &WaiterHandle,
+    ) -> Result<(), SemaphoreRefusal> {
+        self.remove_expired();
         let waiter = Arc::downgrade(waiter);
         match self.entries.iter_mut().find(|e| e.ticket.node == claim.node) {
-            Some(entry) if entry.ticket.nonce != claim.nonce => Err(Refusal::DuplicateNode {
-                node: claim.node.clone(),
-                name: entry.ticket.name.clone(),
-            }),
+            Some(entry) if entry.ticket.nonce != claim.nonce => {
+                Err(SemaphoreRefusal::DuplicateNode {
+                    node: claim.node.clone(),
+                    name: entry.ticket.name.clone(),
+                })
+            }
             Some(entry) if entry.groups == groups => {
                 if !entry.waiters.iter().any(|w| w.ptr_eq(&waiter)) {
                     entry.waiters.push(waiter);
@@ -54,8 +56,13 @@ impl Queue {
             // A claim whose groups have changed goes to the back of the queue.
             Some(_) | None => {
                 self.entries.retain(|e| e.ticket.node != claim.node);
-                let (ticket, groups) = (Ticket::of(claim), groups.to_vec());
-                self.entries.push(Entry { ticket, groups, waiters: vec![waiter], until: None });
+                let (ticket, groups) = (Ticket::from_claim(claim), groups.to_vec());
+                self.entries.push(QueueEntry {
+                    ticket,
+                    groups,
+                    waiters: vec![waiter],
+                    expires_at: None,
+                });
                 Ok(())
             }
         }
@@ -68,22 +75,30 @@ impl Queue {
         group: &str,
         ticket: Ticket,
         until: Instant,
-    ) -> Result<(), Refusal> {
-        self.bury();
-        let here = |e: &&mut Entry| {
+    ) -> Result<(), SemaphoreRefusal> {
+        self.remove_expired();
+        let is_same_node = |e: &&mut QueueEntry| {
             e.ticket.node == ticket.node && e.groups.iter().any(|name| name == group)
         };
-        match self.entries.iter_mut().find(here) {
+        match self.entries.iter_mut().find(is_same_node) {
             Some(entry) if entry.ticket.nonce != ticket.nonce => {
-                Err(Refusal::DuplicateNode { node: ticket.node, name: entry.ticket.name.clone() })
+                Err(SemaphoreRefusal::DuplicateNode {
+                    node: ticket.node,
+                    name: entry.ticket.name.clone(),
+                })
             }
             Some(entry) => {
-                entry.until = Some(until);
+                entry.expires_at = Some(until);
                 Ok(())
             }
             None => {
                 let (groups, until) = (vec![group.to_owned()], Some(until));
-                self.entries.push(Entry { ticket, groups, waiters: Vec::new(), until });
+                self.entries.push(QueueEntry {
+                    ticket,
+                    groups,
+                    waiters: Vec::new(),
+                    expires_at: until,
+                });
                 Ok(())
             }
         }
@@ -91,16 +106,16 @@ impl Queue {
 
     /// Returns the tickets of polling clients in queue order, each with its group.
     pub(super) fn pollers(&mut self) -> Vec<(String, Ticket)> {
-        self.bury();
-        let polls = |e: &&Entry| e.until.is_some() && e.waiters.is_empty();
-        let of = |e: &Entry| Some((e.groups.first()?.clone(), e.ticket.clone()));
-        self.entries.iter().filter(polls).filter_map(of).collect()
+        self.remove_expired();
+        let polls = |e: &&QueueEntry| e.expires_at.is_some() && e.waiters.is_empty();
+        let group_and_ticket = |e: &QueueEntry| Some((e.groups.first()?.clone(), e.ticket.clone()));
+        self.entries.iter().filter(polls).filter_map(group_and_ticket).collect()
     }
 
     /// Removes a claim's ticket from one group, and returns whether it had one.
     pub(super) fn leave_group(&mut self, group: &str, node: &str, nonce: &str) -> bool {
         let before = self.entries.len();
-        let own = |e: &Entry| e.ticket.node == node && e.ticket.nonce == nonce;
+        let own = |e: &QueueEntry| e.ticket.node == node && e.ticket.nonce == nonce;
         self.entries.retain(|e| !own(e) || e.groups != [group]);
         self.entries.len() < before
     }
@@ -111,7 +126,7 @@ impl Queue {
     }
 
     /// Removes the tickets of `claim` for `groups` after it has been given its slots.
-    pub(super) fn admitted(&mut self, groups: &[String], claim: &Holder) {
+    pub(super) fn remove_admitted(&mut self, groups: &[String], claim: &Holder) {
         self.entries.retain(|e| {
             e.ticket.node != claim.node || e.ticket.nonce != claim.nonce || e.groups != groups
         });
@@ -119,24 +134,24 @@ impl Queue {
 
     /// Returns whether `claim` is first in the queues of all `groups`.
     pub(super) fn is_head(&self, groups: &[String], claim: &Holder) -> bool {
-        let shares = |e: &&Entry| e.groups.iter().any(|group| groups.contains(group));
+        let shares = |e: &&QueueEntry| e.groups.iter().any(|group| groups.contains(group));
         self.entries.iter().find(shares).is_some_and(|e| e.ticket.node == claim.node)
     }
 
     /// Starts the settle time of `group`: no claim is admitted before `until`.
-    pub(super) fn settle(&mut self, group: &str, until: Instant) {
+    pub(super) fn start_settle_time(&mut self, group: &str, until: Instant) {
         self.settle_until.insert(group.to_owned(), until);
     }
 
     /// Returns the remaining settle time of `group`, if any.
-    pub(super) fn settling(&self, group: &str) -> Option<Duration> {
+    pub(super) fn remaining_settle_time(&self, group: &str) -> Option<Duration> {
         let left = self.settle_until.get(group)?.saturating_duration_since(Instant::now());
         (!left.is_zero()).then_some(left)
     }
 
     pub(super) fn tickets(&mut self, group: &str) -> Vec<Ticket> {
-        self.bury();
-        let waits = |e: &&Entry| e.groups.iter().any(|name| name == group);
+        self.remove_expired();
+        let waits = |e: &&QueueEntry| e.groups.iter().any(|name| name == group);
         self.entries.iter().filter(waits).map(|e| e.ticket.clone()).collect()
     }
 
@@ -146,12 +161,13 @@ impl Queue {
     }
 
     /// Removes tickets that have no live waiter and no unexpired poll.
-    fn bury(&mut self) {
+    fn remove_expired(&mut self) {
         for entry in &mut self.entries {
             entry.waiters.retain(|w| w.strong_count() > 0);
         }
         let now = Instant::now();
-        self.entries.retain(|e| !e.waiters.is_empty() || e.until.is_some_and(|until| now < until));
+        self.entries
+            .retain(|e| !e.waiters.is_empty() || e.expires_at.is_some_and(|until| now < until));
     }
 }
 
@@ -171,8 +187,8 @@ mod tests {
     }
 
     #[test]
-    fn who_is_the_head_is_told_group_by_group() {
-        let (mut queue, waiter) = (Queue::default(), Alive::default());
+    fn queue_head_is_determined_per_group() {
+        let (mut queue, waiter) = (WaitQueue::default(), WaiterHandle::default());
         let groups = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
         queue.join(&groups(&["a", "b"]), &claim("both", "n"), &waiter).unwrap();
         queue.join(&groups(&["b"]), &claim("b", "n"), &waiter).unwrap();
@@ -184,10 +200,11 @@ mod tests {
 
     #[test]
     fn a_ticket_lives_as_long_as_one_of_its_waiters() {
-        let (mut queue, first, second) = (Queue::default(), Alive::default(), Alive::default());
+        let (mut queue, first, second) =
+            (WaitQueue::default(), WaiterHandle::default(), WaiterHandle::default());
         queue.join(&group(), &claim("a", "n"), &first).unwrap();
         queue.join(&group(), &claim("a", "n"), &second).unwrap();
-        queue.join(&group(), &claim("b", "n"), &Alive::default()).unwrap();
+        queue.join(&group(), &claim("b", "n"), &WaiterHandle::default()).unwrap();
         drop(first);
         assert_eq!(queue.tickets("g").len(), 1, "b's waiter was dropped, and a still has one");
         assert!(queue.is_head(&group(), &claim("a", "n")));
@@ -196,16 +213,16 @@ mod tests {
     }
 
     #[test]
-    fn who_polls_stays_until_its_time_is_over_and_in_one_group_at_a_time() {
-        let mut queue = Queue::default();
+    fn polling_tickets_expire_and_are_separate_per_group() {
+        let mut queue = WaitQueue::default();
         let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(60));
-        queue.join_until("g", Ticket::of(&claim("a", "n")), now).unwrap();
+        queue.join_until("g", Ticket::from_claim(&claim("a", "n")), now).unwrap();
         assert!(queue.tickets("g").is_empty(), "the ticket has expired");
-        queue.join_until("g", Ticket::of(&claim("a", "n")), later).unwrap();
-        queue.join_until("h", Ticket::of(&claim("a", "n")), later).unwrap();
-        queue.join_until("g", Ticket::of(&claim("b", "n")), later).unwrap();
-        queue.join_until("g", Ticket::of(&claim("a", "n")), later).unwrap();
-        assert!(queue.join_until("g", Ticket::of(&claim("a", "m")), later).is_err());
+        queue.join_until("g", Ticket::from_claim(&claim("a", "n")), later).unwrap();
+        queue.join_until("h", Ticket::from_claim(&claim("a", "n")), later).unwrap();
+        queue.join_until("g", Ticket::from_claim(&claim("b", "n")), later).unwrap();
+        queue.join_until("g", Ticket::from_claim(&claim("a", "n")), later).unwrap();
+        assert!(queue.join_until("g", Ticket::from_claim(&claim("a", "m")), later).is_err());
         assert!(queue.is_head(&group(), &claim("a", "n")), "polling again keeps the position");
         assert_eq!(queue.pollers().len(), 3);
         assert!(queue.leave_group("g", "a", "n") && !queue.leave_group("g", "a", "n"));
@@ -214,9 +231,9 @@ mod tests {
 
     #[test]
     fn a_second_installation_under_one_node_id_is_refused() {
-        let (mut queue, waiter) = (Queue::default(), Alive::default());
+        let (mut queue, waiter) = (WaitQueue::default(), WaiterHandle::default());
         queue.join(&group(), &claim("a", "n"), &waiter).unwrap();
-        assert!(queue.join(&group(), &claim("a", "m"), &Alive::default()).is_err());
+        assert!(queue.join(&group(), &claim("a", "m"), &WaiterHandle::default()).is_err());
         queue.leave("a", "m");
         assert_eq!(
             queue.tickets("g").len(),

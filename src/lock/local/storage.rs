@@ -2,49 +2,49 @@
 
 use std::{fmt::Debug, path::PathBuf, sync::Arc};
 
-use super::file::{self, Content};
+use super::file::{self, LocalLockData};
 use crate::error::StoreError;
 
 /// A callback that modifies the data in a [`LockDatabase`].
-pub type Edit<'a> = &'a mut dyn FnMut(&mut Content) -> Result<(), StoreError>;
+pub type LockDataEdit<'a> = &'a mut dyn FnMut(&mut LocalLockData) -> Result<(), StoreError>;
 
 /// Durable storage for the lock that only this process uses. The hub implements it, so that the
 /// agent links no database.
-pub trait Database: Debug + Send + Sync {
+pub trait LockDatabase: Debug + Send + Sync {
     /// Returns the current lock data. Fails with `Unreachable` if it is unknown after a failed
     /// write.
-    fn content(&self) -> Result<Arc<Content>, StoreError>;
+    fn content(&self) -> Result<Arc<LocalLockData>, StoreError>;
 
     /// Calls `edit` once and stores the result durably. Writes nothing if `edit` fails or changes nothing.
-    fn change(&self, edit: Edit<'_>) -> Result<(), StoreError>;
+    fn change(&self, edit: LockDataEdit<'_>) -> Result<(), StoreError>;
 
     /// Checks that writes succeed, as far as is known. Tries another write if the last one failed.
-    fn writable(&self) -> Result<(), StoreError>;
+    fn check_writable(&self) -> Result<(), StoreError>;
 }
 
 /// The backend that persists the local semaphores. Clones refer to the same data.
 #[derive(Clone, Debug)]
-pub(super) enum Storage {
+pub(super) enum LocalBackend {
     /// A file, which other processes may also change.
     File(PathBuf),
     /// A database that only this process uses.
-    Database(Arc<dyn Database>),
+    Database(Arc<dyn LockDatabase>),
 }
 
-impl Storage {
+impl LocalBackend {
     /// Returns the current lock data.
-    pub(super) fn read(&self) -> Result<Arc<Content>, StoreError> {
+    pub(super) fn read(&self) -> Result<Arc<LocalLockData>, StoreError> {
         match self {
-            Self::File(path) => file::read(path).map(Arc::new),
+            Self::File(path) => file::read_lock_data(path).map(Arc::new),
             Self::Database(database) => database.content(),
         }
     }
 
     /// Checks that the backend is writable, as far as is known without changing the data.
-    pub(super) fn writable(&self) -> Result<(), StoreError> {
+    pub(super) fn check_writable(&self) -> Result<(), StoreError> {
         match self {
             Self::File(_) => Ok(()),
-            Self::Database(database) => database.writable(),
+            Self::Database(database) => database.check_writable(),
         }
     }
 
@@ -52,10 +52,10 @@ impl Storage {
     /// nothing if the data is unchanged.
     pub(super) fn change<T: Default>(
         &self,
-        edit: impl FnOnce(&mut Content) -> Result<T, StoreError>,
+        edit: impl FnOnce(&mut LocalLockData) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         match self {
-            Self::File(path) => file::change(path, edit),
+            Self::File(path) => file::update_lock_data(path, edit),
             Self::Database(database) => {
                 let (mut edit, mut result) = (Some(edit), T::default());
                 database.change(&mut |content| {

@@ -2,55 +2,63 @@
 
 use std::path::{Path, PathBuf};
 
-use lockkeeper_host::{command::Command, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::Layout};
 
-use super::{AptError, config_path, durable, program::program};
+use super::{AptError, config_path, durable, program::noninteractive_command};
 
 /// How long apt waits for dpkg's lock, in seconds. This only covers a race: the long wait for other
 /// package managers is in [`super::locks`].
-const LOCK_SECS: u32 = 120;
+const DPKG_LOCK_TIMEOUT_SECS: u32 = 120;
 
 /// Returns an apt command that reads the configuration `file`, if it exists. Later options override
 /// the file.
-fn configured_by(layout: &Layout, name: &str, file: &Path) -> Command {
-    let command = program(layout, name);
+fn with_config_file(layout: &Layout, name: &str, file: &Path) -> HostCommand {
+    let command = noninteractive_command(layout, name);
     if file.exists() { command.arg("-c").arg(file) } else { command }
 }
 
-fn always(command: Command) -> Command {
-    ALWAYS.iter().fold(command, |command, option| command.args(["-o", option]))
+fn with_common_options(command: HostCommand) -> HostCommand {
+    COMMON_OPTIONS.iter().fold(command, |command, option| command.args(["-o", option]))
 }
 
 /// Returns the directory of the package lists that updates may come from, which excludes the stale
 /// lists of broken sources.
-pub(super) fn lists(layout: &Layout) -> PathBuf {
-    Some(layout.current_lists()).filter(|dir| dir.exists()).unwrap_or_else(|| layout.lists())
+pub(super) fn lists_dir(layout: &Layout) -> PathBuf {
+    Some(layout.current_lists_dir())
+        .filter(|dir| dir.exists())
+        .unwrap_or_else(|| layout.lists_dir())
 }
 
 /// Returns an apt command that uses the system's sources with lockkeeper's private package lists,
 /// and takes none of the system's locks. Parsing the lists is most of the cost of a call, so apt
 /// caches the result until [`remove_cache`].
 #[must_use]
-pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
-    let mut command = always(configured_by(layout, name, &config_path::path(layout)));
-    if layout.sources().exists() {
-        command =
-            options(command, &[("Dir::Etc::SourceList", layout.sources().display().to_string())]);
+pub fn with_private_lists(layout: &Layout, name: &str) -> HostCommand {
+    let mut command = with_common_options(with_config_file(
+        layout,
+        name,
+        &config_path::for_private_lists(layout),
+    ));
+    if layout.sources_list_path().exists() {
+        command = with_options(
+            command,
+            &[("Dir::Etc::SourceList", layout.sources_list_path().display().to_string())],
+        );
     }
-    if layout.valid_sources().exists() {
-        let parts = layout.valid_sources().display().to_string();
-        command = options(command, &[("Dir::Etc::SourceParts", parts)]);
+    if layout.valid_sources_dir().exists() {
+        let parts = layout.valid_sources_dir().display().to_string();
+        command = with_options(command, &[("Dir::Etc::SourceParts", parts)]);
     }
-    if let Some(bytes) = layout.limit() {
+    if let Some(bytes) = layout.download_limit() {
         // apt expects the limit in KiB, and applies the http setting to https too.
-        command = options(command, &[("Acquire::http::Dl-Limit", (bytes / 1024).to_string())]);
+        command = with_options(command, &[("Acquire::http::Dl-Limit", (bytes / 1024).to_string())]);
     }
-    options(
+    with_options(
         command,
         &[
-            ("Dir::State::Lists", lists(layout).display().to_string()),
-            ("Dir::Cache::Archives", layout.no_archives().display().to_string()),
-            ("Dir::Cache::pkgcache", layout.cache().display().to_string()),
+            ("Dir::State::Lists", lists_dir(layout).display().to_string()),
+            ("Dir::Cache::Archives", layout.empty_archives_dir().display().to_string()),
+            ("Dir::Cache::pkgcache", layout.apt_cache_path().display().to_string()),
             // We run unattended, so refuse unsigned repositories unless the source itself is marked
             // as trusted.
             ("Acquire::AllowInsecureRepositories", "false".to_owned()),
@@ -68,10 +76,10 @@ pub fn with_our_lists(layout: &Layout, name: &str) -> Command {
 
 /// Returns an apt command whose only source is the staged repository in `plan_dir`.
 #[must_use]
-pub(crate) fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> Command {
+pub(crate) fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> HostCommand {
     let inside = |file: &str| plan_dir.join(file).display().to_string();
-    options(
-        always(configured_by(layout, name, &config_path::of_stage(layout))),
+    with_options(
+        with_common_options(with_config_file(layout, name, &config_path::for_stage(layout))),
         &[
             ("Dir::Etc::SourceList", inside("sources.list")),
             ("Dir::Etc::SourceParts", inside("empty")),
@@ -100,14 +108,14 @@ pub(crate) fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> Comman
 
 /// Adds the options for an apt call that really changes packages, as opposed to a simulation.
 #[must_use]
-pub(crate) fn for_real(command: Command) -> Command {
-    options(
+pub(crate) fn with_install_options(command: HostCommand) -> HostCommand {
+    with_options(
         command,
         &[
             ("Dpkg::Use-Pty", "0".to_owned()),
             ("Dpkg::Options::", "--force-confdef".to_owned()),
             ("Dpkg::Options::", "--force-confold".to_owned()),
-            ("DPkg::Lock::Timeout", LOCK_SECS.to_string()),
+            ("DPkg::Lock::Timeout", DPKG_LOCK_TIMEOUT_SECS.to_string()),
             ("DPkg::ConfigurePending", "true".to_owned()),
             ("APT::Get::Download-Only", "false".to_owned()),
             ("APT::Get::Simulate", "false".to_owned()),
@@ -121,8 +129,8 @@ pub(crate) fn for_real(command: Command) -> Command {
 
 /// Returns a dpkg command that operates on the managed system's root directory.
 #[must_use]
-pub fn dpkg(layout: &Layout) -> Command {
-    let command = program(layout, "dpkg");
+pub fn dpkg(layout: &Layout) -> HostCommand {
+    let command = noninteractive_command(layout, "dpkg");
     if layout.is_running_system() {
         return command;
     }
@@ -131,26 +139,27 @@ pub fn dpkg(layout: &Layout) -> Command {
 
 /// Returns a dpkg-query command that reads the managed system's database.
 #[must_use]
-pub(crate) fn dpkg_query(layout: &Layout) -> Command {
-    program(layout, "dpkg-query").arg(format!("--admindir={}", layout.at("var/lib/dpkg").display()))
+pub(crate) fn dpkg_query(layout: &Layout) -> HostCommand {
+    noninteractive_command(layout, "dpkg-query")
+        .arg(format!("--admindir={}", layout.system_path("var/lib/dpkg").display()))
 }
 
 /// Deletes apt's binary cache of the private lists, which is as large as the lists. Call this when
 /// no further apt call follows soon.
-pub(crate) fn forget_cache(layout: &Layout) -> Result<(), AptError> {
-    durable::remove(&layout.cache())
+pub(crate) fn remove_cache(layout: &Layout) -> Result<(), AptError> {
+    durable::remove(&layout.apt_cache_path())
 }
 
 /// Options for every apt call: use no cache files (they would be the system's, or stale), fetch no
 /// translations, and respect holds.
-const ALWAYS: [&str; 4] = [
+const COMMON_OPTIONS: [&str; 4] = [
     "Dir::Cache::pkgcache=",
     "Dir::Cache::srcpkgcache=",
     "Acquire::Languages=none",
     "APT::Ignore-Hold=false",
 ];
 
-fn options(command: Command, options: &[(&str, String)]) -> Command {
+fn with_options(command: HostCommand, options: &[(&str, String)]) -> HostCommand {
     options
         .iter()
         .fold(command, |command, (key, value)| command.arg("-o").arg(format!("{key}={value}")))

@@ -6,42 +6,45 @@ use lockkeeper_host::layout::Layout;
 use super::{AptError, apt_get, program, repository};
 
 /// A changelog can be very long, so it is truncated after about this many bytes.
-const MOST: usize = 64 * 1024;
+const MAX_CHANGELOG_BYTES: usize = 64 * 1024;
 
 /// Returns a package's new changelog entries, from the staged .deb or else from the repository's
 /// changelog server. Returns `None` if neither has a changelog, or only a link to another
 /// package's.
-pub async fn of(
+pub async fn read_new_entries(
     layout: &Layout,
     id: &PlanId,
     package: &PackageChange,
 ) -> Result<Option<String>, AptError> {
-    let text = match staged(layout, id, package).await? {
+    let text = match extract_from_stage(layout, id, package).await? {
         Some(text) => text,
-        None => match fetched(layout, package).await? {
+        None => match download_changelog(layout, package).await? {
             Some(text) => text,
             None => return Ok(None),
         },
     };
-    Ok(Some(news(&text, package.from.as_deref())).filter(|text| !text.trim().is_empty()))
+    Ok(Some(entries_newer_than(&text, package.from.as_deref()))
+        .filter(|text| !text.trim().is_empty()))
 }
 
 /// Extracts the changelog from the staged .deb, at the paths of Debian Policy 12.7.
-async fn staged(
+async fn extract_from_stage(
     layout: &Layout,
     id: &PlanId,
     package: &PackageChange,
 ) -> Result<Option<String>, AptError> {
-    let deb = repository::deb_path(&layout.plan(id), package);
+    let deb = repository::deb_path(&layout.plan_dir(id), package);
     if !deb.exists() {
         return Ok(None);
     }
     for file in ["changelog.Debian.gz", "changelog.gz"] {
         let path = format!("./usr/share/doc/{}/{file}", package.name);
-        let archive = program::program(layout, "dpkg-deb").arg("--fsys-tarfile").arg(&deb);
-        let member = program::program(layout, "tar").args(["-xO", "--occurrence=1", &path]);
-        let text = program::program(layout, "gzip").arg("-dc");
-        let done = archive.pipe(member)?.pipe(text)?.finish().await?;
+        let archive =
+            program::noninteractive_command(layout, "dpkg-deb").arg("--fsys-tarfile").arg(&deb);
+        let member =
+            program::noninteractive_command(layout, "tar").args(["-xO", "--occurrence=1", &path]);
+        let text = program::noninteractive_command(layout, "gzip").arg("-dc");
+        let done = archive.pipe(member)?.pipe(text)?.run_unchecked().await?;
         if done.status.success() && !done.stdout.is_empty() {
             return Ok(Some(done.stdout));
         }
@@ -49,25 +52,28 @@ async fn staged(
     Ok(None)
 }
 
-async fn fetched(layout: &Layout, package: &PackageChange) -> Result<Option<String>, AptError> {
+async fn download_changelog(
+    layout: &Layout,
+    package: &PackageChange,
+) -> Result<Option<String>, AptError> {
     let exact = super::installed::exact_name(package);
-    let ask = apt_get::with_our_lists(layout, "apt-get");
-    let done = ask.args(["-qq", "changelog", &exact]).online().finish().await?;
+    let command = apt_get::with_private_lists(layout, "apt-get");
+    let done = command.args(["-qq", "changelog", &exact]).with_network().run_unchecked().await?;
     Ok(Some(done.stdout).filter(|_| done.status.success()))
 }
 
 /// Returns the changelog entries that are newer than the version `from`.
-fn news(text: &str, from: Option<&str>) -> String {
+fn entries_newer_than(text: &str, from: Option<&str>) -> String {
     let mut kept = String::new();
     for line in text.lines() {
         let version = line.split_once(" (").and_then(|(_, rest)| rest.split_once(')'));
-        let heads = !line.starts_with(' ') && version.is_some();
+        let is_heading = !line.starts_with(' ') && version.is_some();
         let old = version.is_some_and(|(version, _)| {
             from.is_some_and(|from| {
                 lockkeeper_core::packages::deb_version::compare(version, from).is_le()
             })
         });
-        if (heads && old) || kept.len() > MOST {
+        if (is_heading && old) || kept.len() > MAX_CHANGELOG_BYTES {
             break;
         }
         kept.push_str(line);
@@ -80,10 +86,11 @@ fn news(text: &str, from: Option<&str>) -> String {
 /// Returns the highest urgency among changelog entries: `low`, `medium`, `high`, `emergency` or
 /// `critical`.
 #[must_use]
-pub fn urgency(news: &str) -> Option<String> {
+pub fn highest_urgency(news: &str) -> Option<String> {
     let urgencies = ["critical", "emergency", "high", "medium", "low"];
-    let heads = || news.lines().filter(|line| !line.starts_with(' ')).map(str::to_ascii_lowercase);
-    let has = |urgency: &&&str| heads().any(|head| head.contains(&format!("urgency={urgency}")));
+    let headings =
+        || news.lines().filter(|line| !line.starts_with(' ')).map(str::to_ascii_lowercase);
+    let has = |urgency: &&&str| headings().any(|head| head.contains(&format!("urgency={urgency}")));
     urgencies.iter().find(has).map(|urgency| (*urgency).to_owned())
 }
 
@@ -108,14 +115,14 @@ web (1:2-1) unstable; urgency=critical
 ";
 
     #[test]
-    fn only_entries_newer_than_what_is_installed_are_news() {
-        let found = news(TEXT, Some("1:2-1"));
+    fn only_entries_newer_than_the_installed_version_are_returned() {
+        let found = entries_newer_than(TEXT, Some("1:2-1"));
         assert!(found.contains("Older") && !found.contains("Oldest"), "{found}");
-        assert_eq!(urgency(&found).as_deref(), Some("high"));
-        assert_eq!(news(TEXT, Some("1:2-1+deb12u2")), "");
+        assert_eq!(highest_urgency(&found).as_deref(), Some("high"));
+        assert_eq!(entries_newer_than(TEXT, Some("1:2-1+deb12u2")), "");
         // The changelog need not have an entry for the installed version.
-        assert_eq!(news(TEXT, Some("1:2-1+deb12u1~x")), found);
-        assert!(news(TEXT, None).contains("Oldest"));
-        assert_eq!(urgency(""), None);
+        assert_eq!(entries_newer_than(TEXT, Some("1:2-1+deb12u1~x")), found);
+        assert!(entries_newer_than(TEXT, None).contains("Oldest"));
+        assert_eq!(highest_urgency(""), None);
     }
 }

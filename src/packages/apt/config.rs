@@ -10,35 +10,45 @@ use lockkeeper_host::layout::Layout;
 
 use super::{
     AptError,
-    config_path::{of_stage, path},
-    durable, program,
-    targets::Target,
+    config_path::{for_private_lists, for_stage},
+    durable,
+    index_targets::IndexTarget,
+    program,
 };
 
 /// apt.conf directives that disable the hooks before and after `apt-get update`.
-const NONE_BEFORE: &str = "#clear APT::Update::Pre-Invoke;\n";
-const NONE_AFTER: &str = "#clear APT::Update::Post-Invoke;\n\
+const CLEAR_PRE_UPDATE_HOOKS: &str = "#clear APT::Update::Pre-Invoke;\n";
+const CLEAR_POST_UPDATE_HOOKS: &str = "#clear APT::Update::Post-Invoke;\n\
                           #clear APT::Update::Post-Invoke-Success;\n";
 
 /// Writes the two apt configuration files: for the private lists with these `sources`, and for
 /// stages.
-pub(super) async fn write(layout: &Layout, sources: &[Target]) -> Result<(), AptError> {
-    durable::write(&of_stage(layout), &[NONE_BEFORE, NONE_AFTER].concat())?;
-    let dump = program::program(layout, "apt-config").arg("dump").output().await?;
-    durable::write(&path(layout), &text(&dump, sources.iter().any(Target::has_mirrors)))
+pub(super) async fn write_config_files(
+    layout: &Layout,
+    sources: &[IndexTarget],
+) -> Result<(), AptError> {
+    durable::write(
+        &for_stage(layout),
+        &[CLEAR_PRE_UPDATE_HOOKS, CLEAR_POST_UPDATE_HOOKS].concat(),
+    )?;
+    let dump = program::noninteractive_command(layout, "apt-config").arg("dump").output().await?;
+    durable::write(
+        &for_private_lists(layout),
+        &render_config(&dump, sources.iter().any(IndexTarget::has_mirrors)),
+    )
 }
 
 /// Disables the `APT::Update::Pre-Invoke` hooks for the remaining attempts of this refresh.
-pub(super) fn without_hooks(layout: &Layout) -> Result<(), AptError> {
-    let path = path(layout);
+pub(super) fn disable_pre_update_hooks(layout: &Layout) -> Result<(), AptError> {
+    let path = for_private_lists(layout);
     let text = fs::read_to_string(&path).map_err(AptError::io("read", &path))?;
-    durable::write(&path, &(text + NONE_BEFORE))
+    durable::write(&path, &(text + CLEAR_PRE_UPDATE_HOOKS))
 }
 
-fn text(dump: &str, has_mirrors: bool) -> String {
+fn render_config(dump: &str, has_mirrors: bool) -> String {
     // The hooks after `apt-get update` are meant for the system's lists, which we do not refresh,
     // and would write files next to them.
-    let mut text = NONE_AFTER.to_owned();
+    let mut text = CLEAR_POST_UPDATE_HOOKS.to_owned();
     let values = dump.lines().filter_map(|line| {
         let (key, value) = line.split_once(' ')?;
         Some((key, value.strip_prefix('"')?.strip_suffix("\";")?))
@@ -54,9 +64,9 @@ fn text(dump: &str, has_mirrors: bool) -> String {
             let _ = writeln!(text, "{key}::DefaultEnabled \"false\";");
         }
         if key == "APT::Default-Release"
-            && let Some(with_updates) = with_updates(value)
+            && let Some(pattern) = release_pattern_with_updates(value)
         {
-            let _ = writeln!(text, "{key} \"{with_updates}\";");
+            let _ = writeln!(text, "{key} \"{pattern}\";");
         }
     }
     if has_mirrors {
@@ -69,7 +79,7 @@ fn text(dump: &str, has_mirrors: bool) -> String {
 /// Extends an `APT::Default-Release` name to a pattern that also matches its `-security` and
 /// `-updates` suites, whose packages apt would otherwise never select. Returns `None` for anything
 /// but a plain name, because such a value already says exactly which suites are meant.
-fn with_updates(release: &str) -> Option<String> {
+fn release_pattern_with_updates(release: &str) -> Option<String> {
     let is_name = release.starts_with(|first: char| first.is_ascii_alphabetic())
         && release.chars().all(|letter| letter.is_ascii_alphanumeric());
     is_name.then(|| format!("/^{release}(|-security|-updates)$/"))
@@ -92,21 +102,21 @@ Acquire::IndexTargets::deb-src::Sources "";
 "#;
 
     #[test]
-    fn only_package_lists_are_fetched_and_a_release_has_its_updates() {
+    fn config_fetches_only_package_lists_and_extends_the_default_release() {
         let expected = r#"#clear APT::Update::Post-Invoke;
 #clear APT::Update::Post-Invoke-Success;
 APT::Default-Release "/^bookworm(|-security|-updates)$/";
 Acquire::IndexTargets::deb::Contents-deb::DefaultEnabled "false";
 Acquire::IndexTargets::deb-src::Sources::DefaultEnabled "false";
 "#;
-        assert_eq!(text(DUMP, false), expected);
-        assert_eq!(text(DUMP, true), format!("{expected}Acquire::Retries \"0\";\n"));
+        assert_eq!(render_config(DUMP, false), expected);
+        assert_eq!(render_config(DUMP, true), format!("{expected}Acquire::Retries \"0\";\n"));
     }
 
     #[test]
-    fn what_says_exactly_which_archives_are_meant_stays() {
+    fn default_release_that_is_not_a_plain_name_is_unchanged() {
         for exact in ["", "12*", "/^bookworm/", "bookworm-backports", "o=Debian"] {
-            assert_eq!(with_updates(exact), None, "{exact}");
+            assert_eq!(release_pattern_with_updates(exact), None, "{exact}");
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn installed_bytes(stanza: &str) -> u64 {
 }
 
 /// Returns the package names in a dependency field such as `alpha (<< 1.1), beta:any | gamma`.
-pub fn names(relation: &str) -> impl Iterator<Item = &str> {
+pub fn relation_names(relation: &str) -> impl Iterator<Item = &str> {
     let words = relation.split([',', '|']).filter_map(|part| part.split_whitespace().next());
     words.map(|word| word.split([':', '(', '[']).next().unwrap_or(word))
 }
@@ -38,10 +38,13 @@ pub(crate) fn stanzas(text: &str) -> impl Iterator<Item = &str> {
 /// `None` if repositories have different files for the version, because it is then unknown which
 /// one is meant.
 #[must_use]
-pub(crate) fn archived<'a>(identity_of: (&str, &str, &str), shown: &'a str) -> Option<&'a str> {
+pub(crate) fn find_repository_stanza<'a>(
+    wanted: (&str, &str, &str),
+    show_output: &'a str,
+) -> Option<&'a str> {
     let digest = |stanza: &str| field(stanza, "SHA256").map(str::to_ascii_lowercase);
-    let mut found = stanzas(shown)
-        .filter(|stanza| identity(stanza) == Some(identity_of) && digest(stanza).is_some());
+    let mut found = stanzas(show_output)
+        .filter(|stanza| identity(stanza) == Some(wanted) && digest(stanza).is_some());
     let stanza = found.next()?;
     if found.any(|other| digest(other) != digest(stanza)) { None } else { Some(stanza) }
 }
@@ -50,7 +53,7 @@ pub(crate) fn archived<'a>(identity_of: (&str, &str, &str), shown: &'a str) -> O
 mod tests {
     use super::*;
 
-    const SHOWN: &str = "\
+    const SHOW_OUTPUT: &str = "\
 Package: alpha
 Architecture: all
 Version: 1.1
@@ -64,21 +67,24 @@ Version: 1:1.1
 ";
 
     #[test]
-    fn stanzas_are_told_apart_and_continued_lines_are_no_fields() {
-        let found: Vec<_> = stanzas(SHOWN).filter_map(identity).collect();
+    fn stanzas_are_split_and_continuation_lines_are_not_fields() {
+        let found: Vec<_> = stanzas(SHOW_OUTPUT).filter_map(identity).collect();
         assert_eq!(found, [("alpha", "all", "1.1"), ("beta", "amd64", "1:1.1")]);
     }
 
     #[test]
-    fn a_relation_names_packages_whatever_it_says_of_them() {
+    fn relation_names_ignore_versions_and_architectures() {
         let relation = "alpha (<< 1.1), beta:any |gamma(>= 2) ,\n delta [amd64]";
-        assert_eq!(names(relation).collect::<Vec<_>>(), ["alpha", "beta", "gamma", "delta"]);
-        assert_eq!(names("\n").count(), 0);
+        assert_eq!(
+            relation_names(relation).collect::<Vec<_>>(),
+            ["alpha", "beta", "gamma", "delta"]
+        );
+        assert_eq!(relation_names("\n").count(), 0);
     }
 
     #[test]
-    fn sizes_are_bytes_and_a_missing_one_is_nothing() {
-        let sizes: Vec<_> = stanzas(SHOWN).map(installed_bytes).collect();
+    fn installed_size_is_in_bytes_and_defaults_to_zero() {
+        let sizes: Vec<_> = stanzas(SHOW_OUTPUT).map(installed_bytes).collect();
         assert_eq!(sizes, [10 * 1024, 0]);
     }
 }

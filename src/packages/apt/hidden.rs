@@ -13,23 +13,23 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::{command::Command, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::Layout};
 
 use super::{AptError, durable, program, status};
 
 /// Constraints for apt's resolver: versions that it must not select, packages that it must leave
 /// unchanged, and versions that it must prefer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Hidden {
-    versions: BTreeSet<(String, String, String)>,
-    fixed: BTreeSet<(String, String)>,
+pub struct ResolverConstraints {
+    hidden_versions: BTreeSet<(String, String, String)>,
+    held: BTreeSet<(String, String)>,
     preferred: BTreeSet<(String, String, String)>,
 }
 
-impl Hidden {
+impl ResolverConstraints {
     /// Hides a package version from apt. Returns `false` if it was already hidden.
-    pub fn add(&mut self, name: &str, arch: &str, version: &str) -> bool {
-        self.versions.insert((name.to_owned(), arch.to_owned(), version.to_owned()))
+    pub fn hide(&mut self, name: &str, arch: &str, version: &str) -> bool {
+        self.hidden_versions.insert((name.to_owned(), arch.to_owned(), version.to_owned()))
     }
 
     /// Pins a version so that it replaces the installed one, even if that is a downgrade.
@@ -38,18 +38,18 @@ impl Hidden {
     }
 
     /// Makes apt treat an installed package as held. Returns `false` if it was already held here.
-    pub fn fix(&mut self, name: &str, arch: &str) -> bool {
-        self.fixed.insert((name.to_owned(), arch.to_owned()))
+    pub fn hold(&mut self, name: &str, arch: &str) -> bool {
+        self.held.insert((name.to_owned(), arch.to_owned()))
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.versions.is_empty() && self.fixed.is_empty() && self.preferred.is_empty()
+        self.hidden_versions.is_empty() && self.held.is_empty() && self.preferred.is_empty()
     }
 
-    fn preferences(&self) -> String {
+    fn render_preferences(&self) -> String {
         let mut text = String::new();
-        let never = self.versions.iter().map(|package| (package, -1));
+        let never = self.hidden_versions.iter().map(|package| (package, -1));
         let always = self.preferred.iter().map(|package| (package, 1001));
         for ((name, arch, version), priority) in never.chain(always) {
             // apt does not accept `name:all` in a preferences file.
@@ -65,33 +65,39 @@ impl Hidden {
 
 /// Writes the constraints as a private preferences file and a copy of dpkg's status, and links the
 /// system's preferences next to them.
-pub async fn write(layout: &Layout, hidden: &Hidden) -> Result<(), AptError> {
-    let dir = layout.hidden();
-    durable::fresh_folder(&dir)?;
+pub async fn write_constraints(
+    layout: &Layout,
+    constraints: &ResolverConstraints,
+) -> Result<(), AptError> {
+    let dir = layout.hidden_versions_dir();
+    durable::recreate_dir(&dir)?;
     let parts = dir.join("parts");
-    durable::folder(&parts)?;
-    durable::write(&dir.join("preferences"), &hidden.preferences())?;
-    if !hidden.fixed.is_empty() {
-        let is_fixed = |name: &str, arch: &str| {
-            hidden.fixed.iter().any(|fixed| (fixed.0.as_str(), fixed.1.as_str()) == (name, arch))
+    durable::create_dir(&parts)?;
+    durable::write(&dir.join("preferences"), &constraints.render_preferences())?;
+    if !constraints.held.is_empty() {
+        let is_held = |name: &str, arch: &str| {
+            constraints
+                .held
+                .iter()
+                .any(|fixed| (fixed.0.as_str(), fixed.1.as_str()) == (name, arch))
         };
-        durable::write(&status(layout), &status::holding(layout, is_fixed)?)?;
+        durable::write(&status_copy_path(layout), &status::with_holds(layout, is_held)?)?;
     }
-    let (file, folder) = own(layout).await?;
+    let (file, system_parts) = system_preferences(layout).await?;
     // The dashes sort before any letter or digit, so the system's main file is still read before
     // its other files.
-    link(&file, &parts.join("--preferences"))?;
-    let Ok(entries) = fs::read_dir(&folder) else { return Ok(()) };
+    link_if_exists(&file, &parts.join("--preferences"))?;
+    let Ok(entries) = fs::read_dir(&system_parts) else { return Ok(()) };
     for entry in entries.flatten() {
-        link(&entry.path(), &parts.join(entry.file_name()))?;
+        link_if_exists(&entry.path(), &parts.join(entry.file_name()))?;
     }
     Ok(())
 }
 
 /// Makes an apt command use the private pins, so that it ignores the hidden versions.
 #[must_use]
-pub fn from(layout: &Layout, command: Command) -> Command {
-    let dir = layout.hidden();
+pub fn with_pins(layout: &Layout, command: HostCommand) -> HostCommand {
+    let dir = layout.hidden_versions_dir();
     command
         .arg("-o")
         .arg(format!("Dir::Etc::Preferences={}", dir.join("preferences").display()))
@@ -102,30 +108,30 @@ pub fn from(layout: &Layout, command: Command) -> Command {
 /// Makes an apt command use the private pins, and the copy of dpkg's status with the additional
 /// holds.
 #[must_use]
-pub fn fixed(layout: &Layout, command: Command) -> Command {
-    let command = from(layout, command);
-    let status = status(layout);
+pub fn with_pins_and_holds(layout: &Layout, command: HostCommand) -> HostCommand {
+    let command = with_pins(layout, command);
+    let status = status_copy_path(layout);
     if !status.exists() {
         return command;
     }
     command.arg("-o").arg(format!("Dir::State::status={}", status.display()))
 }
 
-fn status(layout: &Layout) -> PathBuf {
-    layout.hidden().join("status")
+fn status_copy_path(layout: &Layout) -> PathBuf {
+    layout.hidden_versions_dir().join("status")
 }
 
 /// Returns the paths of the system's apt preferences file and of its preferences.d directory.
-pub(super) async fn own(layout: &Layout) -> Result<(PathBuf, PathBuf), AptError> {
+pub(super) async fn system_preferences(layout: &Layout) -> Result<(PathBuf, PathBuf), AptError> {
     let keys = ["Dir::Etc::Preferences/f", "Dir::Etc::PreferencesParts/d"];
-    Ok(program::configured(layout, keys).await?.into())
+    Ok(program::query_config_paths(layout, keys).await?.into())
 }
 
-fn link(file: &Path, place: &Path) -> Result<(), AptError> {
+fn link_if_exists(file: &Path, link_path: &Path) -> Result<(), AptError> {
     if !file.exists() {
         return Ok(());
     }
-    symlink(file, place).map_err(AptError::io("link", place))
+    symlink(file, link_path).map_err(AptError::io("link", link_path))
 }
 
 #[cfg(test)]
@@ -134,15 +140,15 @@ mod tests {
 
     #[test]
     fn each_version_is_hidden_by_a_pin_of_its_own() {
-        let mut hidden = Hidden::default();
+        let mut hidden = ResolverConstraints::default();
         assert!(hidden.is_empty());
-        assert!(hidden.add("b", "i386", "1:2~rc1"));
-        assert!(hidden.add("a", "all", "1"));
-        assert!(!hidden.add("a", "all", "1"));
+        assert!(hidden.hide("b", "i386", "1:2~rc1"));
+        assert!(hidden.hide("a", "all", "1"));
+        assert!(!hidden.hide("a", "all", "1"));
         hidden.prefer("c", "all", "3");
         let expected = "Package: a\nPin: version 1\nPin-Priority: -1\n\n\
                         Package: b:i386\nPin: version 1:2~rc1\nPin-Priority: -1\n\n\
                         Package: c\nPin: version 3\nPin-Priority: 1001\n\n";
-        assert_eq!(hidden.preferences(), expected);
+        assert_eq!(hidden.render_preferences(), expected);
     }
 }

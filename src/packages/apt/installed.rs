@@ -9,14 +9,14 @@ use lockkeeper_core::packages::{
 use lockkeeper_host::layout::Layout;
 
 use super::{AptError, apt_get, simulation};
-use crate::Expected;
+use crate::ExpectedPlanState;
 
-const FORMAT: &str = "${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t\
+const QUERY_FORMAT: &str = "${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t\
                       ${db:Status-Eflag}\t${Installed-Size}\n";
 
 /// A package in dpkg's database, in any state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Installed {
+pub struct DpkgPackage {
     /// The package name, without architecture.
     pub name: String,
     pub arch: String,
@@ -25,62 +25,65 @@ pub struct Installed {
     /// dpkg's package state: `installed`, `half-configured`, `config-files`, …
     pub status: String,
     /// Whether dpkg requires the package to be unpacked again (`reinstreq`).
-    pub reinstall: bool,
+    pub needs_reinstall: bool,
     /// The package's `Installed-Size`, in bytes.
     pub bytes: u64,
 }
 
-impl Installed {
+impl DpkgPackage {
     /// Returns whether the package is fully unpacked and configured.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.status == "installed" && !self.reinstall
+        self.status == "installed" && !self.needs_reinstall
     }
 
     /// Returns whether apt's `name` or `name:arch` refers to this package.
     #[must_use]
-    pub(crate) fn is_called(&self, name: &str) -> bool {
-        simulation::calls(name, &self.name, &self.arch)
+    pub(crate) fn matches_apt_name(&self, name: &str) -> bool {
+        simulation::is_apt_name_for(name, &self.name, &self.arch)
     }
 
     /// Returns whether the package is not installed, apart from any remaining configuration files.
     #[must_use]
-    pub fn is_gone(&self) -> bool {
+    pub fn is_absent(&self) -> bool {
         matches!(self.status.as_str(), "not-installed" | "config-files")
     }
 
     /// Returns whether the package is neither fully installed nor fully removed.
     #[must_use]
     pub(crate) fn is_broken(&self) -> bool {
-        !self.is_complete() && !self.is_gone()
+        !self.is_complete() && !self.is_absent()
     }
 
     /// Describes the package's state, for example `alpha 1.1 is half-configured`.
     #[must_use]
-    pub fn sentence(&self) -> String {
-        let state = if self.reinstall { "damaged" } else { &self.status };
+    pub fn describe_state(&self) -> String {
+        let state = if self.needs_reinstall { "damaged" } else { &self.status };
         format!("{} {} is {state}", self.name, self.version)
     }
 }
 
 /// Returns all packages in dpkg's database.
-pub async fn query(layout: &Layout) -> Result<Vec<Installed>, AptError> {
-    parse(&apt_get::dpkg_query(layout).args(["-W", "-f", FORMAT]).output().await?)
+pub async fn query_packages(layout: &Layout) -> Result<Vec<DpkgPackage>, AptError> {
+    parse(&apt_get::dpkg_query(layout).args(["-W", "-f", QUERY_FORMAT]).output().await?)
 }
 
 /// Returns the version of each installed package, keyed by `name:arch`. Fails if a package is
 /// broken.
-pub async fn versions(layout: &Layout) -> Result<BTreeMap<String, String>, AptError> {
-    let installed = query(layout).await?;
+pub async fn query_versions(layout: &Layout) -> Result<BTreeMap<String, String>, AptError> {
+    let installed = query_packages(layout).await?;
     if let Some(broken) = installed.iter().find(|package| package.is_broken()) {
-        return Err(AptError::Said { doing: "listing the installed packages", said: broken.sentence() });
+        return Err(AptError::Failed {
+            operation: "listing the installed packages",
+            message: broken.describe_state(),
+        });
     }
-    let complete = installed.into_iter().filter(Installed::is_complete);
+    let complete = installed.into_iter().filter(DpkgPackage::is_complete);
     Ok(complete.map(|p| (format!("{}:{}", p.name, p.arch), p.version)).collect())
 }
 
 /// Returns the `name:arch` of each package that is on hold.
-pub async fn held(layout: &Layout) -> Result<Vec<String>, AptError> {
+pub async fn query_held(layout: &Layout) -> Result<Vec<String>, AptError> {
     let format = "${Package}:${Architecture}\t${db:Status-Want}\n";
     let text = apt_get::dpkg_query(layout).args(["-W", "-f", format]).output().await?;
     let held = text.lines().filter_map(|line| line.strip_suffix("\thold"));
@@ -88,12 +91,12 @@ pub async fn held(layout: &Layout) -> Result<Vec<String>, AptError> {
 }
 
 /// Returns the `name:arch` of each package that is marked `Essential` or `Protected`.
-pub async fn essential(layout: &Layout) -> Result<Vec<String>, AptError> {
+pub async fn query_essential(layout: &Layout) -> Result<Vec<String>, AptError> {
     let format = "${Package}:${Architecture}\t${Essential}\t${Protected}\n";
     let text = apt_get::dpkg_query(layout).args(["-W", "-f", format]).output().await?;
     let essential = text.lines().filter_map(|line| {
-        let (name, says) = line.split_once('\t')?;
-        says.split('\t').any(|word| word == "yes").then(|| name.to_owned())
+        let (name, flags) = line.split_once('\t')?;
+        flags.split('\t').any(|word| word == "yes").then(|| name.to_owned())
     });
     Ok(essential.collect())
 }
@@ -101,36 +104,41 @@ pub async fn essential(layout: &Layout) -> Result<Vec<String>, AptError> {
 /// Finds the installed package that apt calls `name` or `name:arch`. Without an architecture the
 /// first match is returned, because dpkg lists the native architecture first.
 #[must_use]
-pub fn named<'a>(installed: &'a [Installed], name: &str) -> Option<&'a Installed> {
-    installed.iter().find(|p| p.is_called(name) && p.status != "config-files")
+pub fn find_by_apt_name<'a>(installed: &'a [DpkgPackage], name: &str) -> Option<&'a DpkgPackage> {
+    installed.iter().find(|p| p.matches_apt_name(name) && p.status != "config-files")
 }
 
 /// Parses the output of dpkg-query in [`QUERY_FORMAT`].
-pub fn parse(text: &str) -> Result<Vec<Installed>, AptError> {
+pub fn parse(text: &str) -> Result<Vec<DpkgPackage>, AptError> {
     text.lines()
         .map(|line| {
-            package(line)
-                .ok_or_else(|| AptError::Output { program: "dpkg-query", line: line.to_owned() })
+            parse_line(line).ok_or_else(|| AptError::UnexpectedOutput {
+                program: "dpkg-query",
+                line: line.to_owned(),
+            })
         })
         .collect()
 }
 
-fn package(line: &str) -> Option<Installed> {
+fn parse_line(line: &str) -> Option<DpkgPackage> {
     let mut fields = line.split('\t');
     let mut next = || fields.next().map(str::to_owned);
-    Some(Installed {
+    Some(DpkgPackage {
         name: next()?,
         arch: next()?,
         version: next()?,
         status: next()?,
-        reinstall: next()? != "ok",
+        needs_reinstall: next()? != "ok",
         bytes: next()?.parse::<u64>().unwrap_or(0).saturating_mul(1024),
     })
 }
 
 /// Finds dpkg's entry for a package of a plan, in any version and state.
 #[must_use]
-pub fn find<'a>(installed: &'a [Installed], wanted: &PackageChange) -> Option<&'a Installed> {
+pub fn find_package<'a>(
+    installed: &'a [DpkgPackage],
+    wanted: &PackageChange,
+) -> Option<&'a DpkgPackage> {
     let same_name = || installed.iter().filter(|p| p.name == wanted.name);
     same_name().find(|p| p.arch == wanted.arch).or_else(|| {
         // A package may change between `all` and a specific architecture from one version to the
@@ -141,43 +149,49 @@ pub fn find<'a>(installed: &'a [Installed], wanted: &PackageChange) -> Option<&'
 
 /// Returns whether a package is installed and configured at exactly the planned version.
 #[must_use]
-pub(crate) fn is_done(installed: &[Installed], wanted: &PackageChange) -> bool {
-    find(installed, wanted).is_some_and(|have| have.is_complete() && have.version == wanted.to)
+pub(crate) fn is_fully_installed(installed: &[DpkgPackage], wanted: &PackageChange) -> bool {
+    find_package(installed, wanted)
+        .is_some_and(|current| current.is_complete() && current.version == wanted.to)
 }
 
 /// Returns whether a package is present at the planned version, even if it is only partly
 /// installed.
 #[must_use]
-pub(crate) fn is_at(installed: &[Installed], wanted: &PackageChange) -> bool {
-    find(installed, wanted).is_some_and(|have| !have.is_gone() && have.version == wanted.to)
+pub(crate) fn is_at_planned_version(installed: &[DpkgPackage], wanted: &PackageChange) -> bool {
+    find_package(installed, wanted)
+        .is_some_and(|current| !current.is_absent() && current.version == wanted.to)
 }
 
 /// Reads a package's file in /var/lib/dpkg/info. `kind` is the extension, such as `list` or
 /// `postinst`.
 #[must_use]
-pub fn info(layout: &Layout, name: &str, arch: &str, kind: &str) -> Option<String> {
+pub fn read_info_file(layout: &Layout, name: &str, arch: &str, kind: &str) -> Option<String> {
     let files = [format!("{name}.{kind}"), format!("{name}:{arch}.{kind}")];
-    let read = |file| fs::read(layout.at("var/lib/dpkg/info").join(file)).ok();
+    let read = |file| fs::read(layout.system_path("var/lib/dpkg/info").join(file)).ok();
     files.iter().find_map(read).map(|text| String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Describes each change of a plan that has not been applied, one sentence per package. The result
 /// is empty if the plan is fully installed.
 #[must_use]
-pub fn lacks(plan: &Plan, installed: &[Installed]) -> Vec<String> {
-    let lack = |wanted: &PackageChange| match find(installed, wanted) {
-        Some(have) if have.is_broken() => Some(have.sentence()),
-        Some(have) if have.version == wanted.to && have.is_complete() => None,
-        Some(have) if have.is_complete() => {
-            Some(format!("{} is at {}, not {}", wanted.name, have.version, wanted.to))
+pub fn unapplied_changes(plan: &Plan, installed: &[DpkgPackage]) -> Vec<String> {
+    let describe_missing = |wanted: &PackageChange| match find_package(installed, wanted) {
+        Some(current) if current.is_broken() => Some(current.describe_state()),
+        Some(current) if current.version == wanted.to && current.is_complete() => None,
+        Some(current) if current.is_complete() => {
+            Some(format!("{} is at {}, not {}", wanted.name, current.version, wanted.to))
         }
         _ => Some(format!("{} {} is not installed", wanted.name, wanted.to)),
     };
-    let stays = |going: &Removal| {
-        let have = there(installed, going)?;
-        Some(format!("{} {} is still installed", have.name, have.version))
+    let stays = |removal: &Removal| {
+        let current = find_unremoved(installed, removal)?;
+        Some(format!("{} {} is still installed", current.name, current.version))
     };
-    plan.packages.iter().filter_map(lack).chain(plan.removes.iter().filter_map(stays)).collect()
+    plan.packages
+        .iter()
+        .filter_map(describe_missing)
+        .chain(plan.removes.iter().filter_map(stays))
+        .collect()
 }
 
 /// Describes the problems of a plan's packages after an attempt to install it. There are none if
@@ -185,27 +199,33 @@ pub fn lacks(plan: &Plan, installed: &[Installed]) -> Vec<String> {
 /// fixed it by upgrading). If `expected` allows a rollback, there are also none if all packages are
 /// back at their previous versions.
 #[must_use]
-pub fn problems(plan: &Plan, installed: &[Installed], expected: Expected) -> Vec<String> {
-    let complete = |wanted: &PackageChange| find(installed, wanted).filter(|p| p.is_complete());
-    let undone = plan.packages.iter().all(|wanted| match &wanted.from {
-        Some(from) => complete(wanted).is_some_and(|have| have.version == *from),
-        None => find(installed, wanted).is_none_or(|have| !have.is_broken()),
-    }) && plan.removes.iter().all(|going| {
-        there(installed, going)
-            .is_some_and(|have| have.is_complete() && have.version == going.version)
+pub fn find_problems(
+    plan: &Plan,
+    installed: &[DpkgPackage],
+    expected: ExpectedPlanState,
+) -> Vec<String> {
+    let complete =
+        |wanted: &PackageChange| find_package(installed, wanted).filter(|p| p.is_complete());
+    let is_rolled_back = plan.packages.iter().all(|wanted| match &wanted.from {
+        Some(from) => complete(wanted).is_some_and(|current| current.version == *from),
+        None => find_package(installed, wanted).is_none_or(|current| !current.is_broken()),
+    }) && plan.removes.iter().all(|removal| {
+        find_unremoved(installed, removal)
+            .is_some_and(|current| current.is_complete() && current.version == removal.version)
     });
     let newer = |wanted: &PackageChange| {
-        complete(wanted).is_some_and(|have| compare(&have.version, &wanted.to).is_ge())
+        complete(wanted).is_some_and(|current| compare(&current.version, &wanted.to).is_ge())
     };
-    if expected == Expected::InstalledOrUndone && undone {
+    if expected == ExpectedPlanState::InstalledOrRolledBack && is_rolled_back {
         return Vec::new();
     }
     let rest = plan.packages.iter().filter(|wanted| !newer(wanted)).cloned().collect();
-    let mut problems = Plan::new(rest).map_or_else(Vec::new, |rest| lacks(&rest, installed));
+    let mut problems =
+        Plan::new(rest).map_or_else(Vec::new, |rest| unapplied_changes(&rest, installed));
     // A removed package may have been reinstalled since, so it only counts as a problem if it is
     // broken.
-    let half = plan.removes.iter().filter_map(|going| there(installed, going));
-    problems.extend(half.filter(|have| have.is_broken()).map(Installed::sentence));
+    let present = plan.removes.iter().filter_map(|removal| find_unremoved(installed, removal));
+    problems.extend(present.filter(|current| current.is_broken()).map(DpkgPackage::describe_state));
     problems
 }
 
@@ -217,9 +237,13 @@ pub(crate) fn exact_name(package: &PackageChange) -> String {
 
 /// Finds dpkg's entry for a package that a plan removes, if the package is still present.
 #[must_use]
-pub fn there<'a>(installed: &'a [Installed], going: &Removal) -> Option<&'a Installed> {
-    let is_it = |have: &&Installed| (&have.name, &have.arch) == (&going.name, &going.arch);
-    installed.iter().find(is_it).filter(|have| !have.is_gone())
+pub fn find_unremoved<'a>(
+    installed: &'a [DpkgPackage],
+    removal: &Removal,
+) -> Option<&'a DpkgPackage> {
+    let is_same_package =
+        |current: &&DpkgPackage| (&current.name, &current.arch) == (&removal.name, &removal.arch);
+    installed.iter().find(is_same_package).filter(|current| !current.is_absent())
 }
 
 #[cfg(test)]
@@ -231,27 +255,35 @@ mod tests {
     const BOOKWORM: &str = include_str!("../../../tests/fixtures/apt/debian-12/dpkg-query.txt");
 
     #[test]
-    fn a_node_is_mended_forwards_or_by_undoing_all() {
+    fn newer_versions_or_a_complete_rollback_are_not_problems() {
         let plan = plan(&["a", "b"]);
         let problems = |a: &str, b: &str| {
             let text = format!("a\tall\t{a}\tinstalled\tok\t1\nb\tall\t{b}\tinstalled\tok\t1\n");
-            super::problems(&plan, &parse(&text).unwrap(), Expected::InstalledOrUndone)
+            super::find_problems(
+                &plan,
+                &parse(&text).unwrap(),
+                ExpectedPlanState::InstalledOrRolledBack,
+            )
         };
         assert!(problems("2", "2").is_empty());
         assert!(problems("2", "2.1").is_empty());
         assert!(problems("1", "1").is_empty());
         assert_eq!(problems("1", "2"), ["a is at 1, not 2"]);
         let broken = parse("a\tall\t2\thalf-configured\tok\t1\nb\tall\t2\tinstalled\tok\t1\n");
-        assert_eq!(super::problems(&plan, &broken.unwrap(), Expected::InstalledOrUndone).len(), 1);
+        assert_eq!(
+            super::find_problems(&plan, &broken.unwrap(), ExpectedPlanState::InstalledOrRolledBack)
+                .len(),
+            1
+        );
         let before = parse("a\tall\t1\tinstalled\tok\t1\nb\tall\t1\tinstalled\tok\t1\n").unwrap();
-        assert_eq!(super::problems(&plan, &before, Expected::Installed).len(), 2);
+        assert_eq!(super::find_problems(&plan, &before, ExpectedPlanState::Installed).len(), 2);
     }
 
     #[test]
-    fn states_of_a_broken_system_are_told_apart() {
+    fn broken_package_states_are_distinguished() {
         let found = parse(BOOKWORM).unwrap();
         let broken: Vec<_> =
-            found.iter().filter(|p| p.is_broken()).map(Installed::sentence).collect();
+            found.iter().filter(|p| p.is_broken()).map(DpkgPackage::describe_state).collect();
         assert_eq!(
             broken,
             [
@@ -263,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_lacks_what_is_missing_older_or_not_configured() {
+    fn missing_older_and_unconfigured_packages_count_as_unapplied() {
         let found = parse(BOOKWORM).unwrap();
         let plan = Plan::new(vec![
             change("lab-hello", "all", None, "1.1"),
@@ -273,7 +305,7 @@ mod tests {
             change("lab-none", "all", None, "1.1"),
         ]);
         assert_eq!(
-            lacks(&plan.unwrap(), &found),
+            unapplied_changes(&plan.unwrap(), &found),
             [
                 "lab-bad 1.1 is half-configured",
                 "lab-gone 1.1 is not installed",
@@ -284,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_cannot_be_read_is_an_error() {
-        assert!(matches!(parse("lab-hello\tall\t1.0\n"), Err(AptError::Output { .. })));
+    fn malformed_line_is_an_error() {
+        assert!(matches!(parse("lab-hello\tall\t1.0\n"), Err(AptError::UnexpectedOutput { .. })));
     }
 }

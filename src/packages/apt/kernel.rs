@@ -6,18 +6,22 @@ use lockkeeper_core::workloads::health::Evidence;
 use lockkeeper_host::{boot::is_container, layout::Layout};
 
 use super::installed;
-use crate::kernel::{in_boot, judge, running};
+use crate::kernel::{bootable_kernels, kernel_reboot_evidence, running_kernel};
 
 /// Returns whether an installed kernel is newer than the running one. Always `No` in a container,
 /// which runs its host's kernel.
-pub async fn evidence(layout: &Layout) -> Evidence {
+pub async fn reboot_evidence(layout: &Layout) -> Evidence {
     if is_container(layout) {
         return Evidence::No;
     }
-    match installed::query(layout).await {
+    match installed::query_packages(layout).await {
         Ok(packages) => {
             let next = boot_loader::next_kernel(layout);
-            judge(&running(), &in_boot(layout, &packages), next.as_deref())
+            kernel_reboot_evidence(
+                &running_kernel(),
+                &bootable_kernels(layout, &packages),
+                next.as_deref(),
+            )
         }
         Err(error) => Evidence::Unknown { why: format!("cannot list the kernels: {error}") },
     }

@@ -10,9 +10,9 @@ use lockkeeper_host::{clock, layout::Layout, processes};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 
 use super::AptError;
-use crate::locks::{LockHolder, is_free, open, who_holds};
+use crate::locks::{LockHolder, identify_holder, is_free, open};
 
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A guard for apt's `daily_lock`, which keeps apt-daily from running. The lock is released on
 /// drop.
@@ -21,28 +21,33 @@ pub(crate) struct DailyLock(#[allow(dead_code)] File);
 
 /// Takes apt's daily lock and waits until dpkg's locks are free. Returns the holder of a lock that
 /// is still busy after `timeout`.
-pub async fn take(
+pub async fn acquire_daily_lock(
     layout: &Layout,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<Result<DailyLock, LockHolder>, AptError> {
-    let path = layout.at("var/lib/apt/daily_lock");
+    let path = layout.system_path("var/lib/apt/daily_lock");
     let daily = open(&path)?;
     let busy = || match flock(&daily, FlockOperation::NonBlockingLockExclusive) {
         Err(_) if processes::is_flocked_by_root(&daily).unwrap_or(true) => Ok(Some(path.clone())),
-        _ => of_dpkg(layout),
+        _ => find_busy_dpkg_lock(layout),
     };
-    Ok(wait(limit, busy).await?.map_or_else(|| Ok(DailyLock(daily)), Err))
+    Ok(wait_until_free(timeout, busy).await?.map_or_else(|| Ok(DailyLock(daily)), Err))
 }
 
 /// Waits until dpkg's locks are free, for callers that already hold the daily lock. Returns the
 /// holder of a lock that is still busy after `timeout`.
-pub async fn free(layout: &Layout, limit: Duration) -> Result<Option<LockHolder>, AptError> {
-    wait(limit, || of_dpkg(layout)).await
+pub async fn wait_for_dpkg(
+    layout: &Layout,
+    timeout: Duration,
+) -> Result<Option<LockHolder>, AptError> {
+    wait_until_free(timeout, || find_busy_dpkg_lock(layout)).await
 }
 
 /// Returns the path of a dpkg lock that is currently held, if there is one.
-fn of_dpkg(layout: &Layout) -> Result<Option<PathBuf>, AptError> {
-    for path in ["var/lib/dpkg/lock-frontend", "var/lib/dpkg/lock"].map(|path| layout.at(path)) {
+fn find_busy_dpkg_lock(layout: &Layout) -> Result<Option<PathBuf>, AptError> {
+    for path in
+        ["var/lib/dpkg/lock-frontend", "var/lib/dpkg/lock"].map(|path| layout.system_path(path))
+    {
         if !is_free(&path)? {
             return Ok(Some(path));
         }
@@ -52,16 +57,16 @@ fn of_dpkg(layout: &Layout) -> Result<Option<PathBuf>, AptError> {
 
 /// Polls until `busy` finds no held lock. Returns the holder of a lock that is still busy after
 /// `timeout`.
-async fn wait(
-    limit: Duration,
+async fn wait_until_free(
+    timeout: Duration,
     busy: impl Fn() -> Result<Option<PathBuf>, AptError>,
 ) -> Result<Option<LockHolder>, AptError> {
-    let deadline = clock::since_boot() + limit;
+    let deadline = clock::since_boot() + timeout;
     while let Some(path) = busy()? {
         if clock::since_boot() >= deadline {
-            return Ok(Some(who_holds(&path)));
+            return Ok(Some(identify_holder(&path)));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(None)
 }
@@ -73,13 +78,13 @@ pub(crate) struct FrontendLock(#[allow(dead_code)] File);
 
 /// Takes dpkg's frontend lock. Returns `None` if another process holds it for longer than
 /// `timeout`.
-pub(crate) async fn frontend(
+pub(crate) async fn acquire_frontend_lock(
     layout: &Layout,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<Option<FrontendLock>, AptError> {
-    let path = layout.at("var/lib/dpkg/lock-frontend");
+    let path = layout.system_path("var/lib/dpkg/lock-frontend");
     let file = open(&path)?;
     let is_busy = || fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).is_err();
-    let held = wait(limit, || Ok(is_busy().then(|| path.clone()))).await?;
+    let held = wait_until_free(timeout, || Ok(is_busy().then(|| path.clone()))).await?;
     Ok(held.is_none().then(|| FrontendLock(file)))
 }

@@ -3,24 +3,26 @@
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use lockkeeper_config::settings::Snapshot;
+use lockkeeper_config::settings::SnapshotBackend;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
     error::chain,
     packages::plan::{PackageChange, Plan, PlanId},
-    workloads::health::{Evidence, combine},
+    workloads::health::{Evidence, combine_evidence},
 };
 use lockkeeper_host::layout::Layout;
 
 use super::{
-    AptError, apt_get, broken, changelog, durable, flag, installed, old_kernels, overrides, owners,
-    plans::{Outcome, Way},
-    refresh, repair, repository, resolve, soaking, sources, space, stage, stale, transaction,
-    uncommitted, undo, upgrade, variants,
+    AptError, apt_get, broken_sources, changelog, cpu_variants, durable, etckeeper, installed,
+    old_kernels, owners,
+    plans::{Direction, TransactionOutcome},
+    reboot_flag, refresh, release_upgrade, repair, repository, resolve, rollback, soaking, sources,
+    space, stage, stale_lists, statoverride, transaction,
 };
 use crate::{
-    Answer, Condition, Expected, Leftovers, News, PackageManager, Refusal, Resolved, Wanted,
-    database::Database, microcode, snapshot,
+    ExpectedPlanState, PackageChangelog, PackageDbStatus, PackageFuture, PackageManager,
+    ResolvedUpdates, RollbackLeftovers, SelectionCriteria, TransactionRefusal,
+    database::PackageDatabase, microcode, snapshot,
 };
 
 /// The package manager of a Debian-based system: apt with dpkg.
@@ -37,185 +39,232 @@ impl<'l> Apt<'l> {
 
     /// Awaits an operation on the private lists, then deletes apt's cache of them, even if the
     /// operation failed.
-    async fn forgetting<T>(
+    async fn with_cache_cleanup<T>(
         &self,
-        answer: impl Future<Output = Result<T, AptError>>,
+        operation: impl Future<Output = Result<T, AptError>>,
     ) -> Result<T, AptError> {
-        let answer = answer.await;
-        apt_get::forget_cache(self.layout)?;
-        answer
+        let result = operation.await;
+        apt_get::remove_cache(self.layout)?;
+        result
     }
 }
 
 impl PackageManager for Apt<'_> {
-    fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved> {
-        self.forgetting(check(self.layout, wish)).boxed()
+    fn check<'a>(&'a self, request: &'a SelectionCriteria) -> PackageFuture<'a, ResolvedUpdates> {
+        self.with_cache_cleanup(check_for_updates(self.layout, request)).boxed()
     }
 
-    fn cpu_variants(&self) -> Answer<'_, Vec<String>> {
-        variants::enabled(self.layout).boxed()
+    fn cpu_variants(&self) -> PackageFuture<'_, Vec<String>> {
+        cpu_variants::query_enabled_variants(self.layout).boxed()
     }
 
-    fn notes(&self) -> Vec<Verdict> {
-        broken::notes(self.layout)
+    fn check_warnings(&self) -> Vec<Verdict> {
+        broken_sources::verdicts(self.layout)
     }
 
-    fn against(&self) -> BoxFuture<'_, Option<Refusal>> {
+    fn foreseeable_refusal(&self) -> BoxFuture<'_, Option<TransactionRefusal>> {
         async move {
-            match overrides::against(self.layout) {
-                None => uncommitted::against(self.layout).await,
+            match statoverride::find_stale_override(self.layout) {
+                None => etckeeper::check_uncommitted_changes(self.layout).await,
                 found => found,
             }
         }
         .boxed()
     }
 
-    fn is_good<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool> {
-        stage::is_good(self.layout, plan).boxed()
+    fn is_stage_intact<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool> {
+        stage::is_intact(self.layout, plan).boxed()
     }
 
-    fn fill<'a>(&'a self, plan: &'a Plan) -> Answer<'a, ()> {
-        self.forgetting(stage::fill(self.layout, plan)).boxed()
+    fn fill_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
+        self.with_cache_cleanup(stage::stage_plan(self.layout, plan)).boxed()
     }
 
-    fn prove<'a>(&'a self, plan: &'a Plan) -> Answer<'a, ()> {
-        self.forgetting(stage::prove(self.layout, plan)).boxed()
+    fn test_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
+        self.with_cache_cleanup(stage::verify_offline_install(self.layout, plan)).boxed()
     }
 
-    fn arrange<'a>(&'a self, id: &'a PlanId, choice: Snapshot) -> Answer<'a, ()> {
-        let room = async |plan: &Plan| space::check_beside(self.layout, plan).await;
-        self.forgetting(snapshot::arrange(self.layout, id, choice, room)).boxed()
+    fn arrange_snapshot<'a>(
+        &'a self,
+        id: &'a PlanId,
+        choice: SnapshotBackend,
+    ) -> PackageFuture<'a, ()> {
+        let room = async |plan: &Plan| space::ensure_space_with_snapshot(self.layout, plan).await;
+        self.with_cache_cleanup(snapshot::arrange_snapshot(self.layout, id, choice, room)).boxed()
     }
 
-    fn clear(&self, id: &PlanId) -> Result<(), AptError> {
-        repository::clear(self.layout, id)
+    fn clear_stage_and_rollback(&self, id: &PlanId) -> Result<(), AptError> {
+        repository::clear_stage_and_rollback(self.layout, id)
     }
 
     fn clear_stage(&self, id: &PlanId) -> Result<(), AptError> {
         repository::clear_stage(self.layout, id)
     }
 
-    fn preview_rollback<'a>(&'a self, plan: &'a Plan) -> Answer<'a, Result<Leftovers, Refusal>> {
-        undo::preview(self.layout, plan).boxed()
+    fn preview_rollback<'a>(
+        &'a self,
+        plan: &'a Plan,
+    ) -> PackageFuture<'a, Result<RollbackLeftovers, TransactionRefusal>> {
+        rollback::preview_rollback(self.layout, plan).boxed()
     }
 
-    fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> Answer<'a, Vec<String>> {
-        async move { Ok(repository::needed_by(&repository::index(self.layout, id)?, name)) }.boxed()
+    fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> PackageFuture<'a, Vec<String>> {
+        async move {
+            Ok(repository::find_dependents(&repository::read_stage_index(self.layout, id)?, name))
+        }
+        .boxed()
     }
 
-    fn news<'a>(&'a self, id: &'a PlanId, package: &'a PackageChange) -> Answer<'a, Option<News>> {
-        let news = |text: String| News { urgency: changelog::urgency(&text), text };
-        async move { Ok(changelog::of(self.layout, id, package).await?.map(news)) }.boxed()
-    }
-
-    fn attempt<'a>(
+    fn changelog<'a>(
         &'a self,
         id: &'a PlanId,
-        way: Way,
-        lock_limit: Duration,
-    ) -> BoxFuture<'a, Outcome> {
-        attempt(self.layout, id, way, lock_limit).boxed()
+        package: &'a PackageChange,
+    ) -> PackageFuture<'a, Option<PackageChangelog>> {
+        let news =
+            |text: String| PackageChangelog { urgency: changelog::highest_urgency(&text), text };
+        async move { Ok(changelog::read_new_entries(self.layout, id, package).await?.map(news)) }
+            .boxed()
     }
 
-    fn problems<'a>(&'a self, plan: &'a Plan, expected: Expected) -> Answer<'a, Vec<String>> {
-        let have = installed::query(self.layout);
-        async move { Ok(installed::problems(plan, &have.await?, expected)) }.boxed()
+    fn attempt_transaction<'a>(
+        &'a self,
+        id: &'a PlanId,
+        direction: Direction,
+        lock_timeout: Duration,
+    ) -> BoxFuture<'a, TransactionOutcome> {
+        attempt_transaction(self.layout, id, direction, lock_timeout).boxed()
     }
 
-    fn installed(&self) -> Answer<'_, BTreeMap<String, String>> {
-        Database::Dpkg.installed(self.layout).boxed()
+    fn plan_problems<'a>(
+        &'a self,
+        plan: &'a Plan,
+        expected: ExpectedPlanState,
+    ) -> PackageFuture<'a, Vec<String>> {
+        let installed = installed::query_packages(self.layout);
+        async move { Ok(installed::find_problems(plan, &installed.await?, expected)) }.boxed()
     }
 
-    fn owners<'a>(&'a self, files: &'a [String]) -> Answer<'a, BTreeMap<String, Vec<String>>> {
-        owners::owners(self.layout, files).boxed()
+    fn installed_versions(&self) -> PackageFuture<'_, BTreeMap<String, String>> {
+        PackageDatabase::Dpkg.installed_versions(self.layout).boxed()
     }
 
-    fn condition(&self) -> Answer<'_, Condition> {
-        repair::condition(self.layout).boxed()
+    fn file_owners<'a>(
+        &'a self,
+        files: &'a [String],
+    ) -> PackageFuture<'a, BTreeMap<String, Vec<String>>> {
+        owners::find_owners(self.layout, files).boxed()
     }
 
-    fn finish(&self, lock_limit: Duration) -> Answer<'_, ()> {
-        repair::finish(self.layout, lock_limit).boxed()
+    fn db_status(&self) -> PackageFuture<'_, PackageDbStatus> {
+        repair::inspect_condition(self.layout).boxed()
     }
 
-    fn old_kernels<'a>(&'a self, plan: &'a Plan) -> Answer<'a, Vec<String>> {
-        old_kernels::after(self.layout, plan).boxed()
+    fn finish_interrupted(&self, lock_timeout: Duration) -> PackageFuture<'_, ()> {
+        repair::finish_interrupted(self.layout, lock_timeout).boxed()
     }
 
-    fn remove_old_kernels(&self, lock_limit: Duration) -> Answer<'_, ()> {
-        self.forgetting(old_kernels::remove(self.layout, lock_limit)).boxed()
+    fn old_kernels<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, Vec<String>> {
+        old_kernels::removable_after_plan(self.layout, plan).boxed()
+    }
+
+    fn remove_old_kernels(&self, lock_timeout: Duration) -> PackageFuture<'_, ()> {
+        self.with_cache_cleanup(old_kernels::remove_old_kernels(self.layout, lock_timeout)).boxed()
     }
 
     fn is_newer(&self, version: &str, than: &str) -> bool {
-        Database::Dpkg.is_newer(version, than)
+        PackageDatabase::Dpkg.is_newer(version, than)
     }
 
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence> {
         async move {
-            let kernel = super::kernel::evidence(self.layout).await;
-            combine([flag::evidence(self.layout), kernel, microcode::evidence(self.layout)])
+            let kernel = super::kernel::reboot_evidence(self.layout).await;
+            combine_evidence([
+                reboot_flag::reboot_evidence(self.layout),
+                kernel,
+                microcode::evidence(self.layout),
+            ])
         }
         .boxed()
     }
 }
 
-async fn check(layout: &Layout, wish: &Wanted) -> Result<Resolved, AptError> {
-    let mut rules = wish.rules(layout)?;
+async fn check_for_updates(
+    layout: &Layout,
+    request: &SelectionCriteria,
+) -> Result<ResolvedUpdates, AptError> {
+    let mut rules = request.selection_rules(layout)?;
     // With a channel, the release alone decides which versions are available, so soaking packages
     // are not saved.
-    let store = if let (Some((_, ripe)), None) = (&wish.canary, &wish.release) {
-        rules.saved_below = Some(format!("file:{}/", layout.soaking().display()));
-        Some(soaking::Store::open(layout, ripe, &wish.packages.origins).await?)
+    let store = if let (Some((_, ripe)), None) = (&request.canary, &request.release) {
+        rules.saved_packages_uri =
+            Some(format!("file:{}/", layout.soaking_packages_dir().display()));
+        Some(soaking::SoakStore::open(layout, ripe, &request.packages.origins).await?)
     } else {
-        durable::remove(&layout.soaking())?;
+        durable::remove(&layout.soaking_packages_dir())?;
         None
     };
-    let of_release = wish.release.iter().flat_map(|release| &release.archives);
-    let saved = store.iter().flat_map(soaking::Store::sources);
-    let archives: Vec<String> = of_release.map(ToString::to_string).chain(saved).collect();
-    sources::bring(layout, &archives).await?;
-    let stale = refresh::refresh(layout).await?;
-    if let Some(upgrade) = upgrade::look(layout).await? {
-        rules = rules.during(upgrade);
+    let release_archives = request.release.iter().flat_map(|release| &release.archives);
+    let saved = store.iter().flat_map(soaking::SoakStore::sources_list_lines);
+    let archives: Vec<String> = release_archives.map(ToString::to_string).chain(saved).collect();
+    sources::set_extra_sources(layout, &archives).await?;
+    let stale = refresh::refresh_lists(layout).await?;
+    if let Some(upgrade) = release_upgrade::detect_upgrade(layout).await? {
+        rules = rules.during_upgrade(upgrade);
     }
-    let with_stale = stale::hide(layout, &stale).await?;
-    let (phased, without_rollback) = (wish.packages.phased, wish.packages.way_back());
+    let policy_with_stale = stale_lists::hide_stale_lists(layout, &stale).await?;
+    let (phased, without_rollback) =
+        (request.packages.phased, request.packages.no_rollback_policy());
     let mut found =
-        resolve::resolve(layout, &rules, phased, without_rollback, with_stale.clone()).await?;
+        resolve::resolve_plan(layout, &rules, phased, without_rollback, policy_with_stale.clone())
+            .await?;
     let Some(store) = store else { return Ok(found) };
     if let Some(plan) = &mut found.plan {
         store.restore_origins(plan);
     }
-    if store.lacks_any(&found.kept_back) {
+    if store.has_unsaved_versions(&found.kept_back) {
         rules.canary = rules.canary.map(|(group, ripe)| (group, ripe.after_soak()));
-        let future = resolve::resolve(layout, &rules, phased, without_rollback, with_stale).await;
+        let future =
+            resolve::resolve_plan(layout, &rules, phased, without_rollback, policy_with_stale)
+                .await;
         store.save(future.map(|future| future.plan)).await;
     }
     Ok(found)
 }
 
-async fn attempt(layout: &Layout, id: &PlanId, way: Way, lock_limit: Duration) -> Outcome {
-    let outcome = match way {
-        Way::There => match prepared(transaction::prepare(layout, id, lock_limit).await) {
-            Ok(ready) => match snapshot::take(layout, id).await {
+async fn attempt_transaction(
+    layout: &Layout,
+    id: &PlanId,
+    direction: Direction,
+    lock_timeout: Duration,
+) -> TransactionOutcome {
+    let outcome = match direction {
+        Direction::Apply => match refusal_to_outcome(
+            transaction::prepare_installation(layout, id, lock_timeout).await,
+        ) {
+            Ok(ready) => match snapshot::take_snapshot(layout, id).await {
                 Ok(()) => transaction::install(layout, ready).await,
-                Err(error) => return Outcome::Refused { reason: chain(&error) },
+                Err(error) => return TransactionOutcome::Refused { reason: chain(&error) },
             },
             Err(refused) => return refused,
         },
-        Way::Back => match snapshot::go_back(layout, id).await {
+        Direction::Rollback => match snapshot::roll_back_to_snapshot(layout, id).await {
             Ok(Some(outcome)) => Ok(outcome),
-            Ok(None) => match prepared(undo::prepare(layout, id, lock_limit).await) {
-                Ok(ready) => undo::go(layout, &ready).await,
-                Err(refused) => return refused,
-            },
-            Err(error) => return Outcome::Refused { reason: chain(&error) },
+            Ok(None) => {
+                match refusal_to_outcome(rollback::prepare_rollback(layout, id, lock_timeout).await)
+                {
+                    Ok(ready) => rollback::run_rollback(layout, &ready).await,
+                    Err(refused) => return refused,
+                }
+            }
+            Err(error) => return TransactionOutcome::Refused { reason: chain(&error) },
         },
     };
-    outcome.unwrap_or_else(|error| Outcome::Failed { reason: chain(&error) })
+    outcome.unwrap_or_else(|error| TransactionOutcome::Failed { reason: chain(&error) })
 }
 
-fn prepared<T>(ready: Result<Result<T, Refusal>, AptError>) -> Result<T, Outcome> {
-    let ready = ready.map_err(|error| Outcome::Refused { reason: chain(&error) })?;
-    ready.map_err(|why| Outcome::Refused { reason: why.to_string() })
+fn refusal_to_outcome<T>(
+    ready: Result<Result<T, TransactionRefusal>, AptError>,
+) -> Result<T, TransactionOutcome> {
+    let ready = ready.map_err(|error| TransactionOutcome::Refused { reason: chain(&error) })?;
+    ready.map_err(|why| TransactionOutcome::Refused { reason: why.to_string() })
 }

@@ -8,47 +8,52 @@ use std::{fs, time::Duration};
 
 use lockkeeper_core::packages::{deb_version, old_kernels, plan::Plan};
 use lockkeeper_host::{
-    command::{Command, Finished},
+    command::{CommandOutput, HostCommand},
     layout::Layout,
 };
 
 use super::{
     AptError, apt_get, control, durable, hooks,
-    installed::{self, Installed},
+    installed::{self, DpkgPackage},
     locks, plans, repair, repository,
     simulation::{self, Simulation},
     sources,
 };
-use crate::{kernel, kernels::Kernels, log::Log};
+use crate::{kernel, kernel_history::KernelHistory, log::TransactionLog};
 
-const DOING: &str = "removing old kernels";
+const ERROR_CONTEXT: &str = "removing old kernels";
 
 /// Predicts which kernel packages will be removed once a staged plan is installed and confirmed.
-pub async fn after(layout: &Layout, plan: &Plan) -> Result<Vec<String>, AptError> {
-    let dir = layout.state().join("afterwards");
-    durable::fresh_folder(&dir)?;
+pub async fn removable_after_plan(layout: &Layout, plan: &Plan) -> Result<Vec<String>, AptError> {
+    let dir = layout.state_dir().join("afterwards");
+    durable::recreate_dir(&dir)?;
     let status = dir.join("status");
-    durable::write(&status, &status_after(layout, plan)?)?;
-    let ask = unneeded(layout).arg("-o").arg(format!("Dir::State::status={}", status.display()));
-    let found = simulation(&ask.finish().await?);
+    durable::write(&status, &predict_dpkg_status(layout, plan)?)?;
+    let command = autoremove_simulation(layout)
+        .arg("-o")
+        .arg(format!("Dir::State::status={}", status.display()));
+    let found = parse_simulation(&command.run_unchecked().await?);
     durable::remove(&dir)?;
-    let brought: Vec<&str> = plan.packages.iter().map(|package| package.name.as_str()).collect();
-    Ok(old_kernels::going(&found?.removes, &kept(layout, &[], &brought).await?))
+    let planned: Vec<&str> = plan.packages.iter().map(|package| package.name.as_str()).collect();
+    Ok(old_kernels::removable_kernel_packages(
+        &found?.removes,
+        &protected_releases(layout, &[], &planned).await?,
+    ))
 }
 
 /// Returns dpkg's status file as it will be after the plan is installed.
-fn status_after(layout: &Layout, plan: &Plan) -> Result<String, AptError> {
-    let path = layout.at("var/lib/dpkg/status");
+fn predict_dpkg_status(layout: &Layout, plan: &Plan) -> Result<String, AptError> {
+    let path = layout.system_path("var/lib/dpkg/status");
     let status = fs::read_to_string(&path).map_err(AptError::io("read", &path))?;
-    let index = repository::index(layout, &plan.id)?;
-    let changes = |stanza: &&str| {
+    let index = repository::read_stage_index(layout, &plan.id)?;
+    let is_changed = |stanza: &&str| {
         let named = (control::field(stanza, "Package"), control::field(stanza, "Architecture"));
         let changed = plan.packages.iter().map(|p| (&p.name, &p.arch));
         let mut all = changed.chain(plan.removes.iter().map(|p| (&p.name, &p.arch)));
         all.any(|(name, arch)| (Some(name.as_str()), Some(arch.as_str())) == named)
     };
-    let stays = control::stanzas(&status).filter(|stanza| !changes(stanza));
-    let mut text: String = stays.flat_map(|stanza| [stanza.trim_end(), "\n\n"]).collect();
+    let unchanged = control::stanzas(&status).filter(|stanza| !is_changed(stanza));
+    let mut text: String = unchanged.flat_map(|stanza| [stanza.trim_end(), "\n\n"]).collect();
     for stanza in control::stanzas(&index) {
         text.push_str("Status: install ok installed\n");
         text.push_str(stanza.trim_end());
@@ -59,101 +64,120 @@ fn status_after(layout: &Layout, plan: &Plan) -> Result<String, AptError> {
 
 /// Returns the command that simulates `apt-get autoremove`. The default release is unset, because
 /// it only matters for installing.
-pub(super) fn unneeded(layout: &Layout) -> Command {
-    let ask = apt_get::with_our_lists(layout, "apt-get");
-    ask.args(["-o", "APT::Default-Release=", "-s", "autoremove"])
+pub(super) fn autoremove_simulation(layout: &Layout) -> HostCommand {
+    let command = apt_get::with_private_lists(layout, "apt-get");
+    command.args(["-o", "APT::Default-Release=", "-s", "autoremove"])
 }
 
 /// Returns the kernel packages that can be removed now. Packages of an interrupted removal are
 /// added, because apt then treats them as manually installed.
-async fn find(layout: &Layout, known: &Kernels) -> Result<Vec<String>, AptError> {
-    let mut names = simulation(&unneeded(layout).finish().await?)?.removes;
-    let have = installed::query(layout).await?;
-    let is_there = |name: &&String| installed::named(&have, name).is_some_and(|p| !p.is_gone());
-    let begun = known.going.iter().filter(is_there).filter(|name| !names.contains(name));
-    names.extend(begun.cloned().collect::<Vec<_>>());
-    Ok(old_kernels::going(&names, &kept(layout, &known.worked, &[]).await?))
+async fn find_removable(layout: &Layout, kernels: &KernelHistory) -> Result<Vec<String>, AptError> {
+    let mut names =
+        parse_simulation(&autoremove_simulation(layout).run_unchecked().await?)?.removes;
+    let installed = installed::query_packages(layout).await?;
+    let is_present = |name: &&String| {
+        installed::find_by_apt_name(&installed, name).is_some_and(|p| !p.is_absent())
+    };
+    let interrupted =
+        kernels.being_removed.iter().filter(is_present).filter(|name| !names.contains(name));
+    names.extend(interrupted.cloned().collect::<Vec<_>>());
+    Ok(old_kernels::removable_kernel_packages(
+        &names,
+        &protected_releases(layout, &kernels.known_good, &[]).await?,
+    ))
 }
 
 /// Removes old kernels, and finishes an interrupted removal. The package names are stored before
 /// anything is changed.
-pub async fn remove(layout: &Layout, limit: Duration) -> Result<(), AptError> {
-    let Some(mut known) = Kernels::load(layout)? else { return Ok(()) };
-    let _lock = locks::take(layout, limit)
+pub async fn remove_old_kernels(layout: &Layout, lock_timeout: Duration) -> Result<(), AptError> {
+    let Some(mut kernels) = KernelHistory::load(layout)? else { return Ok(()) };
+    let _lock = locks::acquire_daily_lock(layout, lock_timeout)
         .await?
-        .map_err(|held| AptError::Said { doing: DOING, said: held.to_string() })?;
+        .map_err(|held| AptError::Failed { operation: ERROR_CONTEXT, message: held.to_string() })?;
     repair::merge_journal(layout).await?;
-    let log = Log::open(layout.state().join("old-kernels.log"))?;
+    let log = TransactionLog::open(layout.state_dir().join("old-kernels.log"))?;
     // apt cannot simulate anything while a kernel is half removed, so finish that removal with dpkg
     // first.
-    let have = installed::query(layout).await?;
-    let is_half = |name: &&String| installed::named(&have, name).is_some_and(Installed::is_broken);
-    let half: Vec<String> = known.going.iter().filter(is_half).cloned().collect();
-    if !half.is_empty() {
-        known.tries += 1;
-        known.store(layout)?;
-        let remove = apt_get::dpkg(layout).arg("--remove").args(&half);
-        let status = hooks::around(layout, remove, &log.file).await?;
-        tracing::info!(%status, "resumed the interrupted removal of kernels: {}", half.join(", "));
+    let installed = installed::query_packages(layout).await?;
+    let is_half_removed = |name: &&String| {
+        installed::find_by_apt_name(&installed, name).is_some_and(DpkgPackage::is_broken)
+    };
+    let half_removed: Vec<String> =
+        kernels.being_removed.iter().filter(is_half_removed).cloned().collect();
+    if !half_removed.is_empty() {
+        kernels.tries += 1;
+        kernels.store(layout)?;
+        let remove = apt_get::dpkg(layout).arg("--remove").args(&half_removed);
+        let status = hooks::run_with_hooks(layout, remove, &log.file).await?;
+        tracing::info!(%status, "resumed the interrupted removal of kernels: {}", half_removed.join(", "));
     }
-    if repair::is_needed(layout).await? {
-        repair::configure(layout, &log.file).await?;
+    if repair::has_unfinished_work(layout).await? {
+        repair::configure_pending(layout, &log.file).await?;
     }
     // Keep the old kernels while an unconfirmed plan may still have to be rolled back.
-    if plans::all(layout)?.iter().any(|id| plans::is_needed(layout, id)) {
+    if plans::list_package_plans(layout)?.iter().any(|id| plans::is_in_use(layout, id)) {
         return Ok(());
     }
-    let going = find(layout, &known).await?;
-    if going.is_empty() {
-        known.going.clear();
-        return known.store(layout);
+    let removable = find_removable(layout, &kernels).await?;
+    if removable.is_empty() {
+        kernels.being_removed.clear();
+        return kernels.store(layout);
     }
     let call = || {
-        let call = apt_get::with_our_lists(layout, "apt-get");
+        let call = apt_get::with_private_lists(layout, "apt-get");
         call.args(["-o", "APT::Default-Release=", "--no-download", "remove"])
     };
-    let found = simulation(&call().arg("-s").args(&going).finish().await?)?;
-    if !found.installs.is_empty() || found.removes.iter().any(|name| !going.contains(name)) {
-        let said = format!("apt would change other packages besides {}", going.join(", "));
-        return Err(AptError::Said { doing: DOING, said });
+    let found = parse_simulation(&call().arg("-s").args(&removable).run_unchecked().await?)?;
+    if !found.installs.is_empty() || found.removes.iter().any(|name| !removable.contains(name)) {
+        let message = format!("apt would change other packages besides {}", removable.join(", "));
+        return Err(AptError::Failed { operation: ERROR_CONTEXT, message });
     }
-    known.going.clone_from(&going);
-    known.tries += 1;
-    known.store(layout)?;
-    tracing::info!("removing old kernels: {}", going.join(", "));
-    let status = apt_get::for_real(call()).args(&going).run_apart(&log.file).await?;
-    let have = installed::query(layout).await?;
-    let stays = |name: &&String| installed::named(&have, name).is_some_and(|have| !have.is_gone());
-    match going.iter().find(stays) {
+    kernels.being_removed.clone_from(&removable);
+    kernels.tries += 1;
+    kernels.store(layout)?;
+    tracing::info!("removing old kernels: {}", removable.join(", "));
+    let status =
+        apt_get::with_install_options(call()).args(&removable).run_detached(&log.file).await?;
+    let installed = installed::query_packages(layout).await?;
+    let is_still_installed = |name: &&String| {
+        installed::find_by_apt_name(&installed, name).is_some_and(|current| !current.is_absent())
+    };
+    match removable.iter().find(is_still_installed) {
         None => {
-            known.going.clear();
-            known.store(layout)
+            kernels.being_removed.clear();
+            kernels.store(layout)
         }
         Some(name) => {
-            let said = format!("{name} is still installed ({status}): see old-kernels.log");
-            Err(AptError::Said { doing: DOING, said })
+            let message = format!("{name} is still installed ({status}): see old-kernels.log");
+            Err(AptError::Failed { operation: ERROR_CONTEXT, message })
         }
     }
 }
 
-fn simulation(done: &Finished) -> Result<Simulation, AptError> {
+fn parse_simulation(done: &CommandOutput) -> Result<Simulation, AptError> {
     if done.status.success() {
         return simulation::parse(&done.stdout);
     }
-    Err(AptError::Said { doing: DOING, said: sources::complaint(done.said()) })
+    Err(AptError::Failed {
+        operation: ERROR_CONTEXT,
+        message: sources::summarize_apt_errors(done.error_output()),
+    })
 }
 
 /// Returns the kernel releases that are never removed: the running one, the newest, and those that
 /// `worked` on this machine. The packages in `planned` count as installed.
-async fn kept(
+async fn protected_releases(
     layout: &Layout,
     worked: &[String],
-    brought: &[&str],
+    planned: &[&str],
 ) -> Result<Vec<String>, AptError> {
-    let have = installed::query(layout).await?;
-    let there = have.iter().filter(|have| !have.is_gone()).map(|have| have.name.as_str());
-    let kernels = there.chain(brought.iter().copied()).filter(|name| is_kernel(name));
-    let releases = kernels.filter_map(kernel::release_of);
+    let installed = installed::query_packages(layout).await?;
+    let present = installed
+        .iter()
+        .filter(|current| !current.is_absent())
+        .map(|current| current.name.as_str());
+    let kernels = present.chain(planned.iter().copied()).filter(|name| is_kernel_image(name));
+    let releases = kernels.filter_map(kernel::image_package_release);
     let newest = releases.max_by(|a, b| deb_version::compare(a, b)).map(str::to_owned);
     let running = kernel::running_release();
     Ok(worked.iter().cloned().chain([running]).chain(newest).collect())
@@ -161,7 +185,7 @@ async fn kept(
 
 /// Returns whether a package contains a kernel image. Metapackages that only depend on one do not
 /// count.
-pub(super) fn is_kernel(name: &str) -> bool {
+pub(super) fn is_kernel_image(name: &str) -> bool {
     let rest = name.strip_prefix("linux-image-");
     let rest = rest.map(|rest| rest.strip_prefix("unsigned-").unwrap_or(rest));
     rest.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))

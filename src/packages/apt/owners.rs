@@ -7,14 +7,14 @@ use lockkeeper_host::layout::Layout;
 use super::{AptError, apt_get};
 
 /// Maps each of `files` to the packages that own it. Files that no package owns are omitted.
-pub async fn owners(
+pub async fn find_owners(
     layout: &Layout,
     files: &[String],
 ) -> Result<BTreeMap<String, Vec<String>>, AptError> {
     // dpkg knows a file by its path in the package, which may or may not start with /usr, so search
     // by pattern.
-    let patterns = files.iter().map(|file| format!("*{}", escaped(without_usr(file))));
-    let done = apt_get::dpkg_query(layout).arg("-S").args(patterns).finish().await?;
+    let patterns = files.iter().map(|file| format!("*{}", escape_glob(without_usr(file))));
+    let done = apt_get::dpkg_query(layout).arg("-S").args(patterns).run_unchecked().await?;
     Ok(parse(&done.stdout, files))
 }
 
@@ -22,15 +22,15 @@ fn without_usr(file: &str) -> &str {
     file.strip_prefix("/usr").filter(|rest| rest.starts_with('/')).unwrap_or(file)
 }
 
-fn escaped(text: &str) -> String {
+fn escape_glob(text: &str) -> String {
     let special = |c: char| matches!(c, '*' | '?' | '[' | ']' | '\\');
     text.chars().flat_map(|c| special(c).then_some('\\').into_iter().chain([c])).collect()
 }
 
 /// Parses lines of `dpkg-query -S` such as `nginx-core, nginx-light: /usr/sbin/nginx`.
-fn parse(said: &str, files: &[String]) -> BTreeMap<String, Vec<String>> {
+fn parse(output: &str, files: &[String]) -> BTreeMap<String, Vec<String>> {
     let mut owners: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (names, path) in said.lines().filter_map(|line| line.split_once(": /")) {
+    for (names, path) in output.lines().filter_map(|line| line.split_once(": /")) {
         let path = format!("/{path}");
         for file in files.iter().filter(|file| without_usr(file) == without_usr(&path)) {
             let names =
@@ -46,17 +46,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_found_with_usr_and_without() {
+    fn owner_is_found_with_and_without_the_usr_prefix() {
         let files = ["/usr/lib/systemd/system/a.service", "/sbin/b", "/opt/c"].map(str::to_owned);
-        let said = "a:amd64, a-more: /lib/systemd/system/a.service\nb: /usr/sbin/b\n\
+        let output = "a:amd64, a-more: /lib/systemd/system/a.service\nb: /usr/sbin/b\n\
                     diversion by b from: /usr/sbin/b\nother: /x/usr/sbin/b\n";
-        let found = parse(said, &files);
+        let found = parse(output, &files);
         assert_eq!(found["/usr/lib/systemd/system/a.service"], ["a", "a-more"]);
         assert!(
             found["/sbin/b"].contains(&"b".to_owned())
                 && !found["/sbin/b"].contains(&"other".to_owned())
         );
         assert!(!found.contains_key("/opt/c"));
-        assert_eq!(escaped("/a[1]*\\"), "/a\\[1\\]\\*\\\\");
+        assert_eq!(escape_glob("/a[1]*\\"), "/a\\[1\\]\\*\\\\");
     }
 }

@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use lockkeeper_host::{command::Command, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::Layout};
 
 use super::AptError;
 
 /// Returns a command for an apt or dpkg program, with an environment that suppresses all prompts.
 #[must_use]
-pub fn program(layout: &Layout, name: &str) -> Command {
-    let command = Command::new(name)
+pub fn noninteractive_command(layout: &Layout, name: &str) -> HostCommand {
+    let command = HostCommand::new(name)
         .env("DEBIAN_FRONTEND", "noninteractive")
         .env("DEBIAN_PRIORITY", "critical")
         .env("NEEDRESTART_SUSPEND", "1")
@@ -20,7 +20,7 @@ pub fn program(layout: &Layout, name: &str) -> Command {
         Some(file) => command.env("APT_CONFIG", file),
         None => command,
     };
-    if layout.with_services() {
+    if layout.may_manage_services() {
         return command;
     }
     // In offline mode, systemctl only enables and disables units (see systemd's ENVIRONMENT.md).
@@ -28,13 +28,14 @@ pub fn program(layout: &Layout, name: &str) -> Command {
 }
 
 /// Returns the paths that apt's configuration has for `keys`, such as `Dir::Etc::SourceList/f`.
-pub async fn configured<const N: usize>(
+pub async fn query_config_paths<const N: usize>(
     layout: &Layout,
     keys: [&str; N],
 ) -> Result<[PathBuf; N], AptError> {
     let names: Vec<String> = (0..N).map(|at| format!("P{at}")).collect();
-    let asked = names.iter().map(String::as_str).zip(keys).flat_map(|(name, key)| [name, key]);
-    let shell = program(layout, "apt-config").arg("shell").args(asked).output().await?;
+    let arguments = names.iter().map(String::as_str).zip(keys).flat_map(|(name, key)| [name, key]);
+    let shell =
+        noninteractive_command(layout, "apt-config").arg("shell").args(arguments).output().await?;
     let value = |name: &String| {
         let quoted = shell.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
         quoted.and_then(|text| text.strip_prefix('\'')?.strip_suffix('\'')).map(PathBuf::from)
@@ -42,5 +43,5 @@ pub async fn configured<const N: usize>(
     let paths: Option<Vec<PathBuf>> = names.iter().map(value).collect();
     paths
         .and_then(|paths| paths.try_into().ok())
-        .ok_or_else(|| AptError::Output { program: "apt-config", line: shell.clone() })
+        .ok_or_else(|| AptError::UnexpectedOutput { program: "apt-config", line: shell.clone() })
 }

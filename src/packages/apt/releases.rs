@@ -2,57 +2,65 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::packages::choice::{Release, upgrade::Source};
+use lockkeeper_core::packages::choice::{ArchiveRelease, upgrade::ConfiguredArchive};
 use lockkeeper_host::layout::Layout;
 
-use super::{AptError, apt_get, sources, targets};
+use super::{AptError, apt_get, index_targets, sources};
 
 /// apt's priority for installed versions. Repositories with a lower priority never provide updates.
-const INSTALLED: i32 = 100;
+const INSTALLED_PRIORITY: i32 = 100;
 
 /// The output of `apt-cache policy` for a set of packages, keyed by apt's name for each package.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known(BTreeMap<String, Package>);
+pub struct PolicyTable(BTreeMap<String, PackagePolicy>);
 
 /// The candidate and the available versions of one package.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Package {
+struct PackagePolicy {
     candidate: Option<String>,
     /// The highest repository priority for the package, and the newest version with that priority.
     best: Option<(i32, String)>,
     /// The repositories that offer each version. dpkg's status file does not count as a repository.
-    versions: BTreeMap<String, Vec<Release>>,
+    versions: BTreeMap<String, Vec<ArchiveRelease>>,
 }
 
 /// Runs `apt-cache policy` on the private lists for the packages in `names`, each given as
 /// `name:arch`.
-pub(crate) async fn look_up(
+pub(crate) async fn query_policy(
     layout: &Layout,
     names: impl Iterator<Item = String>,
-) -> Result<Known, AptError> {
-    let files = files(&policy(layout, std::iter::empty()).await?);
-    Ok(parse(&policy(layout, names).await?, &files))
+) -> Result<PolicyTable, AptError> {
+    let files = parse_package_files(&run_policy(layout, std::iter::empty()).await?);
+    Ok(parse(&run_policy(layout, names).await?, &files))
 }
 
 /// Returns the repositories in the private lists, keyed by apt's description of each.
-pub async fn sources(layout: &Layout) -> Result<BTreeMap<String, Source>, AptError> {
-    Ok(files(&policy(layout, std::iter::empty()).await?))
+pub async fn query_sources(
+    layout: &Layout,
+) -> Result<BTreeMap<String, ConfiguredArchive>, AptError> {
+    Ok(parse_package_files(&run_policy(layout, std::iter::empty()).await?))
 }
 
-async fn policy(layout: &Layout, names: impl Iterator<Item = String>) -> Result<String, AptError> {
-    let done =
-        apt_get::with_our_lists(layout, "apt-cache").arg("policy").args(names).finish().await?;
+async fn run_policy(
+    layout: &Layout,
+    names: impl Iterator<Item = String>,
+) -> Result<String, AptError> {
+    let done = apt_get::with_private_lists(layout, "apt-cache")
+        .arg("policy")
+        .args(names)
+        .run_unchecked()
+        .await?;
     if done.status.success() {
         return Ok(done.stdout);
     }
-    let said = sources::complaint(done.said());
-    Err(AptError::Said { doing: "looking up where packages come from", said })
+    let message = sources::summarize_apt_errors(done.error_output());
+    Err(AptError::Failed { operation: "looking up where packages come from", message })
 }
 
-impl Known {
+impl PolicyTable {
     /// Returns the repositories that offer a package version.
     #[must_use]
-    pub fn releases(&self, name: &str, arch: &str, version: &str) -> &[Release] {
+    pub fn releases(&self, name: &str, arch: &str, version: &str) -> &[ArchiveRelease] {
         let versions = self.package(name, arch).map(|package| &package.versions);
         versions.and_then(|versions| versions.get(version)).map_or(&[], Vec::as_slice)
     }
@@ -65,35 +73,38 @@ impl Known {
 
     /// Returns the version that apt would install if the package itself had no pin.
     #[must_use]
-    pub(crate) fn unpinned(&self, name: &str, arch: &str) -> Option<&str> {
+    pub(crate) fn unpinned_candidate(&self, name: &str, arch: &str) -> Option<&str> {
         self.package(name, arch)?.best.as_ref().map(|(_, version)| version.as_str())
     }
 
     /// Looks up a package by `name:arch`, then by `name`, because apt omits the native architecture
     /// and `all`.
-    fn package(&self, name: &str, arch: &str) -> Option<&Package> {
+    fn package(&self, name: &str, arch: &str) -> Option<&PackagePolicy> {
         self.0.get(&format!("{name}:{arch}")).or_else(|| self.0.get(name))
     }
 }
 
 /// Parses the "Package files" section of `apt-cache policy` into each repository's priority and
 /// release fields. If a repository repeats a field, all its release fields are ignored.
-fn files(text: &str) -> BTreeMap<String, Source> {
-    let mut found: BTreeMap<String, Source> = BTreeMap::new();
+fn parse_package_files(text: &str) -> BTreeMap<String, ConfiguredArchive> {
+    let mut found: BTreeMap<String, ConfiguredArchive> = BTreeMap::new();
     let mut file = String::new();
     for line in text.lines().take_while(|line| !line.starts_with("Pinned packages")) {
         let words = line.trim_start();
         let source = found.get_mut(&file);
         if let (Some(fields), Some(source)) = (words.strip_prefix("release "), source) {
-            let (release, version) = fields_of(fields).unwrap_or_default();
-            *source = Source { release, version, priority: source.priority };
+            let (release, version) = parse_release_fields(fields).unwrap_or_default();
+            *source = ConfiguredArchive { release, version, priority: source.priority };
         } else if let Some(site) = words.strip_prefix("origin ") {
             if let Some(source) = found.get_mut(&file) {
                 site.clone_into(&mut source.release.site);
             }
-        } else if let Some((priority, name)) = prioritised(words) {
+        } else if let Some((priority, name)) = split_priority(words) {
             name.clone_into(&mut file);
-            found.insert(file.clone(), Source { priority, ..Source::default() });
+            found.insert(
+                file.clone(),
+                ConfiguredArchive { priority, ..ConfiguredArchive::default() },
+            );
         }
     }
     // Drop dpkg's status file, which apt lists as the suite `now`.
@@ -101,21 +112,21 @@ fn files(text: &str) -> BTreeMap<String, Source> {
     for (name, source) in &mut found {
         name.split(' ').next().unwrap_or_default().clone_into(&mut source.release.base);
         if source.release.site.is_empty() {
-            source.release.site = targets::sites(&source.release.base);
+            source.release.site = index_targets::host_names(&source.release.base);
         }
     }
     found
 }
 
 /// Splits a line of `apt-cache policy` into its leading priority and the rest.
-fn prioritised(words: &str) -> Option<(i32, &str)> {
+fn split_priority(words: &str) -> Option<(i32, &str)> {
     let (priority, rest) = words.split_once(' ')?;
     Some((priority.parse().ok()?, rest.trim_start()))
 }
 
 /// Parses release fields such as `v=12,o=Debian,a=stable,n=bookworm,l=Debian,c=main,b=amd64` into
 /// the release and its version. A value may contain commas.
-fn fields_of(text: &str) -> Option<(Release, String)> {
+fn parse_release_fields(text: &str) -> Option<(ArchiveRelease, String)> {
     let mut fields: BTreeMap<char, String> = BTreeMap::new();
     let mut last = None;
     for part in text.split(',') {
@@ -138,7 +149,7 @@ fn fields_of(text: &str) -> Option<(Release, String)> {
     }
     let mut take = |key| fields.remove(&key).unwrap_or_default();
     let version = take('v');
-    let release = Release {
+    let release = ArchiveRelease {
         origin: take('o'),
         label: take('l'),
         suite: take('a'),
@@ -150,15 +161,15 @@ fn fields_of(text: &str) -> Option<(Release, String)> {
     Some((release, version))
 }
 
-fn parse(text: &str, files: &BTreeMap<String, Source>) -> Known {
-    let mut known = Known::default();
+fn parse(text: &str, files: &BTreeMap<String, ConfiguredArchive>) -> PolicyTable {
+    let mut table = PolicyTable::default();
     let (mut name, mut version) = (String::new(), String::new());
     for line in text.lines() {
         if !line.starts_with(' ') {
             line.trim_end_matches(':').clone_into(&mut name);
             continue;
         }
-        let package = known.0.entry(name.clone()).or_default();
+        let package = table.0.entry(name.clone()).or_default();
         if let Some(candidate) = line.strip_prefix("  Candidate: ") {
             package.candidate = Some(candidate.to_owned()).filter(|version| version != "(none)");
         } else if let Some(rest) = line
@@ -168,19 +179,19 @@ fn parse(text: &str, files: &BTreeMap<String, Source>) -> Known {
         {
             rest.split(' ').next().unwrap_or_default().clone_into(&mut version);
             package.versions.entry(version.clone()).or_default();
-        } else if let Some((priority, file)) = prioritised(line.trim_start())
+        } else if let Some((priority, file)) = split_priority(line.trim_start())
             && let Some(source) = files.get(file)
         {
             package.versions.entry(version.clone()).or_default().push(source.release.clone());
             // apt lists the newest version first, so only a higher priority replaces the best
             // version.
             let better = package.best.as_ref().is_none_or(|(best, _)| *best < priority);
-            if better && priority >= INSTALLED {
+            if better && priority >= INSTALLED_PRIORITY {
                 package.best = Some((priority, version.clone()));
             }
         }
     }
-    known
+    table
 }
 
 #[cfg(test)]
@@ -226,23 +237,27 @@ libc6:i386:
 ";
 
     #[test]
-    fn each_version_has_the_archives_it_is_in() {
-        let known = parse(PACKAGES, &files(FILES));
+    fn each_version_lists_the_repositories_that_offer_it() {
+        let table = parse(PACKAGES, &parse_package_files(FILES));
         let codenames = |version: &str| -> Vec<&str> {
-            let releases = known.releases("bash", "amd64", version);
+            let releases = table.releases("bash", "amd64", version);
             releases.iter().map(|release| release.codename.as_str()).collect()
         };
         assert_eq!(codenames("5.2-2+b13"), ["bookworm", "bookworm-security"]);
-        assert_eq!(codenames("5.2-2+b8"), Vec::<&str>::new(), "dpkg's status file is not a repository");
+        assert_eq!(
+            codenames("5.2-2+b8"),
+            Vec::<&str>::new(),
+            "dpkg's status file is not a repository"
+        );
         assert_eq!(codenames("6"), Vec::<&str>::new());
-        assert_eq!(known.candidate("bash", "amd64"), Some("5.2-2+b13"));
-        assert_eq!(known.candidate("libc6", "i386"), None);
-        let [lab] = known.releases("libc6", "i386", "1:2") else { panic!("{known:?}") };
+        assert_eq!(table.candidate("bash", "amd64"), Some("5.2-2+b13"));
+        assert_eq!(table.candidate("libc6", "i386"), None);
+        let [lab] = table.releases("libc6", "i386", "1:2") else { panic!("{table:?}") };
         assert_eq!((lab.origin.as_str(), lab.site.as_str()), ("Lab, Inc", ""));
     }
 
     #[test]
-    fn without_pins_the_newest_of_the_best_archives_counts() {
+    fn unpinned_candidate_is_the_newest_version_with_the_highest_priority() {
         let archive = "http://deb.example.com/debian bookworm/main amd64 Packages";
         let security =
             "http://deb.example.com/debian-security bookworm-security/main amd64 Packages";
@@ -250,19 +265,19 @@ libc6:i386:
             "a:\n  Candidate: 2\n     4 -1\n        100 {archive}\n     3 -1\n        500 {security}\n     \
              2 990\n        500 {archive}\n *** 1 100\n        100 /var/lib/dpkg/status\n"
         );
-        let known = parse(&text, &files(FILES));
-        assert_eq!(known.unpinned("a", "amd64"), Some("3"));
-        assert_eq!(known.unpinned("b", "amd64"), None);
+        let table = parse(&text, &parse_package_files(FILES));
+        assert_eq!(table.unpinned_candidate("a", "amd64"), Some("3"));
+        assert_eq!(table.unpinned_candidate("b", "amd64"), None);
     }
 
     #[test]
-    fn who_says_a_thing_twice_says_nothing() {
-        let files = files(FILES);
+    fn release_with_a_repeated_field_is_ignored() {
+        let files = parse_package_files(FILES);
         let two = &files["https://two.example.com ./ Packages"].release;
         assert_eq!((two.origin.as_str(), two.site.as_str()), ("", "two.example.com"));
         assert_eq!(files.len(), 4);
         let debian = &files["http://deb.example.com/debian bookworm/main amd64 Packages"];
         assert_eq!((debian.version.as_str(), debian.priority), ("12.15", -10));
-        assert_eq!(fields_of("x"), None);
+        assert_eq!(parse_release_fields("x"), None);
     }
 }

@@ -10,29 +10,29 @@ use lockkeeper_host::layout::Layout;
 
 use super::{
     AptError, apt_get, hooks,
-    installed::{self, Installed},
+    installed::{self, DpkgPackage},
     locks,
-    repository::{self, Repository},
+    repository::{self, LocalRepository},
 };
 use crate::{
-    condition::{Broken, Changed, Condition, at_work},
-    log::Log,
+    db_status::{HalfInstalledPackage, PackageDbChange, PackageDbStatus, find_lock_holder},
+    log::TransactionLog,
 };
 
 /// Returns whether dpkg has unfinished work. `dpkg --audit` is not used, because it also lists
 /// packages that only lack checksums.
-pub async fn is_needed(layout: &Layout) -> Result<bool, AptError> {
+pub async fn has_unfinished_work(layout: &Layout) -> Result<bool, AptError> {
     Ok(journal_is_dirty(layout)?
-        || installed::query(layout).await?.iter().any(Installed::is_broken))
+        || installed::query_packages(layout).await?.iter().any(DpkgPackage::is_broken))
 }
 
 /// Runs `dpkg --configure -a`, keeping the administrator's configuration files.
 ///
 /// A failure of dpkg is only logged: a half-unpacked package needs its .deb again, which the
 /// transaction provides.
-pub async fn configure(layout: &Layout, log: &File) -> Result<(), AptError> {
+pub async fn configure_pending(layout: &Layout, log: &File) -> Result<(), AptError> {
     let options = ["--force-confdef", "--force-confold", "--configure", "-a"];
-    let status = hooks::around(layout, apt_get::dpkg(layout).args(options), log).await?;
+    let status = hooks::run_with_hooks(layout, apt_get::dpkg(layout).args(options), log).await?;
     if !status.success() {
         tracing::warn!(%status, "dpkg --configure -a did not finish everything");
     }
@@ -41,13 +41,19 @@ pub async fn configure(layout: &Layout, log: &File) -> Result<(), AptError> {
 
 /// Finishes an interrupted dpkg run outside of any update, and logs dpkg's output to `repair.log`.
 /// Another package manager may be doing so already, and is waited for up to `lock_timeout`.
-pub async fn finish(layout: &Layout, limit: Duration) -> Result<(), AptError> {
-    let _lock = locks::take(layout, limit).await?.map_err(|held| AptError::Said {
-        doing: "finishing the interrupted dpkg run",
-        said: held.to_string(),
+pub async fn finish_interrupted(layout: &Layout, lock_timeout: Duration) -> Result<(), AptError> {
+    let _lock = locks::acquire_daily_lock(layout, lock_timeout).await?.map_err(|held| {
+        AptError::Failed {
+            operation: "finishing the interrupted dpkg run",
+            message: held.to_string(),
+        }
     })?;
-    if is_needed(layout).await? {
-        configure(layout, &Log::open(layout.state().join("repair.log"))?.file).await?;
+    if has_unfinished_work(layout).await? {
+        configure_pending(
+            layout,
+            &TransactionLog::open(layout.state_dir().join("repair.log"))?.file,
+        )
+        .await?;
     }
     Ok(())
 }
@@ -56,13 +62,14 @@ pub async fn finish(layout: &Layout, limit: Duration) -> Result<(), AptError> {
 /// considers that version installed, and would leave the packages damaged.
 pub(crate) async fn unpack_damaged(
     layout: &Layout,
-    repository: &Repository,
+    repository: &LocalRepository,
     log: &File,
 ) -> Result<(), AptError> {
     merge_journal(layout).await?;
-    let have = installed::query(layout).await?;
+    let installed = installed::query_packages(layout).await?;
     let damaged = repository.packages().iter().filter(|wanted| {
-        installed::find(&have, wanted).is_some_and(|p| p.reinstall && p.version == wanted.to)
+        installed::find_package(&installed, wanted)
+            .is_some_and(|p| p.needs_reinstall && p.version == wanted.to)
     });
     let archives: Vec<_> =
         damaged.map(|wanted| repository::deb_path(repository.dir(), wanted)).collect();
@@ -71,7 +78,7 @@ pub(crate) async fn unpack_damaged(
     }
     let options = ["--force-confdef", "--force-confold", "--unpack"];
     let unpack = apt_get::dpkg(layout).args(options).args(archives);
-    let status = hooks::around(layout, unpack, log).await?;
+    let status = hooks::run_with_hooks(layout, unpack, log).await?;
     if !status.success() {
         tracing::warn!(%status, "dpkg failed to unpack the half-installed packages again");
     }
@@ -91,7 +98,7 @@ pub(crate) async fn merge_journal(layout: &Layout) -> Result<(), AptError> {
 
 /// Returns whether dpkg's journal has entries that are not yet merged into its status file.
 pub fn journal_is_dirty(layout: &Layout) -> Result<bool, AptError> {
-    let path = layout.at("var/lib/dpkg/updates");
+    let path = layout.system_path("var/lib/dpkg/updates");
     let entries = fs::read_dir(&path).map_err(AptError::io("read", &path))?;
     let is_update = |name: &str| name.starts_with(|c: char| c.is_ascii_digit());
     Ok(entries.flatten().any(|entry| entry.file_name().to_str().is_some_and(is_update)))
@@ -99,29 +106,35 @@ pub fn journal_is_dirty(layout: &Layout) -> Result<bool, AptError> {
 
 /// Reports whether a package manager is running, and which of dpkg's work is half done. Packages
 /// that only lack checksums are not reported, because there is nothing to finish for them.
-pub async fn condition(layout: &Layout) -> Result<Condition, AptError> {
-    let locks = ["var/lib/dpkg/lock", "var/lib/dpkg/lock-frontend"].map(|path| layout.at(path));
-    if let Some(who) = at_work(locks)? {
-        return Ok(Condition { at_work: Some(who.to_string()), ..Condition::default() });
+pub async fn inspect_condition(layout: &Layout) -> Result<PackageDbStatus, AptError> {
+    let locks =
+        ["var/lib/dpkg/lock", "var/lib/dpkg/lock-frontend"].map(|path| layout.system_path(path));
+    if let Some(holder) = find_lock_holder(locks)? {
+        return Ok(PackageDbStatus {
+            lock_holder: Some(holder.to_string()),
+            ..PackageDbStatus::default()
+        });
     }
-    let records = ["var/lib/dpkg/status", "var/lib/dpkg/updates"].map(|path| layout.at(path));
-    let packages = installed::query(layout).await?;
-    let broken = packages.iter().filter(|package| package.is_broken()).map(|package| Broken {
-        text: package.sentence(),
-        starts: starts_machine(layout, package),
-    });
-    Ok(Condition {
-        at_work: None,
+    let records =
+        ["var/lib/dpkg/status", "var/lib/dpkg/updates"].map(|path| layout.system_path(path));
+    let packages = installed::query_packages(layout).await?;
+    let broken =
+        packages.iter().filter(|package| package.is_broken()).map(|package| HalfInstalledPackage {
+            text: package.describe_state(),
+            affects_boot: affects_boot(layout, package),
+        });
+    Ok(PackageDbStatus {
+        lock_holder: None,
         broken: broken.collect(),
         interrupted: journal_is_dirty(layout)?,
-        changed: Changed::of(&records),
+        changed: PackageDbChange::from_paths(&records),
     })
 }
 
 /// Returns whether a package has files that are needed for booting. A package without a file list
 /// is assumed to have some.
-fn starts_machine(layout: &Layout, package: &Installed) -> bool {
-    let files = installed::info(layout, &package.name, &package.arch, "list");
+fn affects_boot(layout: &Layout, package: &DpkgPackage) -> bool {
+    let files = installed::read_info_file(layout, &package.name, &package.arch, "list");
     files.is_none_or(|files| {
         files.lines().any(|file| file.starts_with("/boot/") || file.contains("/lib/modules/"))
     })
@@ -130,29 +143,37 @@ fn starts_machine(layout: &Layout, package: &Installed) -> bool {
 /// The state of dpkg's database at one moment. Two values differ if dpkg has touched any package in
 /// between.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct DpkgState {
     status_file: Option<(u64, i64, i64)>,
     /// Whether dpkg's journal has unmerged entries, which means that dpkg was interrupted.
-    pub journal: bool,
+    pub is_interrupted: bool,
     /// A description of each broken package, from [`installed::DpkgPackage::describe_state`].
     pub broken: Vec<String>,
 }
 
-pub async fn snapshot(layout: &Layout) -> Result<Snapshot, AptError> {
-    let meta = fs::metadata(layout.at("var/lib/dpkg/status")).ok();
-    let packages = installed::query(layout).await?;
-    Ok(Snapshot {
+pub async fn read_dpkg_state(layout: &Layout) -> Result<DpkgState, AptError> {
+    let meta = fs::metadata(layout.system_path("var/lib/dpkg/status")).ok();
+    let packages = installed::query_packages(layout).await?;
+    Ok(DpkgState {
         // dpkg writes a new status file and renames it over the old one, so the inode and mtime
         // reveal any change.
         status_file: meta.map(|meta| (meta.ino(), meta.mtime(), meta.mtime_nsec())),
-        journal: journal_is_dirty(layout)?,
-        broken: packages.iter().filter(|p| p.is_broken()).map(Installed::sentence).collect(),
+        is_interrupted: journal_is_dirty(layout)?,
+        broken: packages
+            .iter()
+            .filter(|p| p.is_broken())
+            .map(DpkgPackage::describe_state)
+            .collect(),
     })
 }
 
 #[cfg(test)]
-impl Snapshot {
-    pub(super) fn of(mark: (u64, i64, i64), journal: bool, broken: Vec<String>) -> Self {
-        Self { status_file: Some(mark), journal, broken }
+impl DpkgState {
+    pub(super) fn for_test(
+        status_stamp: (u64, i64, i64),
+        is_interrupted: bool,
+        broken: Vec<String>,
+    ) -> Self {
+        Self { status_file: Some(status_stamp), is_interrupted, broken }
     }
 }

@@ -18,7 +18,7 @@ use lockkeeper_core::{
         plan::{PackageChange, Plan, PlanId, Removal},
     },
 };
-use lockkeeper_host::{command::Command, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::Layout};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -29,7 +29,7 @@ use super::{
 /// A flat local apt repository that holds the new packages of a plan, or the previous versions for
 /// its rollback.
 #[derive(Clone, Debug)]
-pub struct Repository {
+pub struct LocalRepository {
     /// The plan that the repository belongs to.
     id: PlanId,
     dir: PathBuf,
@@ -37,13 +37,13 @@ pub struct Repository {
     removes: Vec<Removal>,
 }
 
-impl Repository {
+impl LocalRepository {
     /// Returns the repository of a plan's staged packages.
     #[must_use]
-    pub fn stage(layout: &Layout, plan: &Plan) -> Self {
+    pub fn for_stage(layout: &Layout, plan: &Plan) -> Self {
         Self {
             id: plan.id.clone(),
-            dir: layout.plan(&plan.id),
+            dir: layout.plan_dir(&plan.id),
             packages: plan.packages.clone(),
             removes: plan.removes.clone(),
         }
@@ -52,16 +52,16 @@ impl Repository {
     /// Returns the repository for a plan's rollback, which holds the previous versions in
     /// `packages`.
     #[must_use]
-    pub fn back(layout: &Layout, id: &PlanId, packages: Vec<PackageChange>) -> Self {
-        Self { id: id.clone(), dir: layout.back(id), packages, removes: Vec::new() }
+    pub fn for_rollback(layout: &Layout, id: &PlanId, packages: Vec<PackageChange>) -> Self {
+        Self { id: id.clone(), dir: layout.rollback_dir(id), packages, removes: Vec::new() }
     }
 
     /// Returns the repository for a batch of packages that are saved while they soak on the canary
     /// group.
     #[must_use]
-    pub fn soaking(layout: &Layout, batch: &Plan) -> Self {
-        let dir = layout.soaking().join(batch.id.as_str());
-        Self { dir, ..Self::stage(layout, batch) }
+    pub fn for_soaking_batch(layout: &Layout, batch: &Plan) -> Self {
+        let dir = layout.soaking_packages_dir().join(batch.id.as_str());
+        Self { dir, ..Self::for_stage(layout, batch) }
     }
 
     /// Returns the id of the plan that the repository belongs to.
@@ -76,7 +76,7 @@ impl Repository {
     }
 
     /// Returns the temporary directory for downloads into the repository.
-    pub(super) fn incoming(&self) -> PathBuf {
+    pub(super) fn download_dir(&self) -> PathBuf {
         self.dir.join("download")
     }
 
@@ -122,12 +122,13 @@ fn deb_name(package: &PackageChange) -> String {
 }
 
 /// Verifies the size and SHA-256 of every .deb in a repository.
-pub async fn verify(repository: &Repository) -> Result<(), AptError> {
-    let it = repository.clone();
+pub async fn verify_debs(repository: &LocalRepository) -> Result<(), AptError> {
+    let owned = repository.clone();
     // Hashing a large stage takes seconds, and D-Bus calls must be served meanwhile.
-    let all = move || it.packages.iter().try_for_each(|p| verify_deb(&it.dir, &it.id, p));
-    tokio::task::spawn_blocking(all).await.unwrap_or_else(|panic| {
-        Err(AptError::Said { doing: "hashing the stage", said: panic.to_string() })
+    let verify_all =
+        move || owned.packages.iter().try_for_each(|p| verify_deb(&owned.dir, &owned.id, p));
+    tokio::task::spawn_blocking(verify_all).await.unwrap_or_else(|panic| {
+        Err(AptError::Failed { operation: "hashing the stage", message: panic.to_string() })
     })
 }
 
@@ -139,40 +140,48 @@ fn verify_deb(dir: &Path, id: &PlanId, package: &PackageChange) -> Result<(), Ap
     if (&sha256, size) == (&package.sha256, package.size) {
         return Ok(());
     }
-    Err(damaged(format!("{} does not match the digest of version {}", deb_name(package), package.to)))
+    Err(damaged(format!(
+        "{} does not match the digest of version {}",
+        deb_name(package),
+        package.to
+    )))
 }
 
 /// Writes a repository's index, pins and sources.list, and runs `apt-get update` on it. The .deb
 /// files must have been verified.
-pub async fn build(layout: &Layout, repository: &Repository) -> Result<(), AptError> {
-    let Repository { id, dir, packages, .. } = repository;
+pub async fn build_index(layout: &Layout, repository: &LocalRepository) -> Result<(), AptError> {
+    let LocalRepository { id, dir, packages, .. } = repository;
     let mut index = String::new();
     for package in packages {
         let path = deb_path(dir, package);
-        let control = program::program(layout, "dpkg-deb").arg("-f").arg(&path).output().await?;
-        index.push_str(&stanza(id, package, &control)?);
+        let control = program::noninteractive_command(layout, "dpkg-deb")
+            .arg("-f")
+            .arg(&path)
+            .output()
+            .await?;
+        index.push_str(&render_index_entry(id, package, &control)?);
     }
     durable::write(&dir.join("Packages"), &index)?;
-    durable::write(&dir.join("Release"), &release(&index))?;
-    durable::write(&dir.join("prefs"), &preferences(packages))?;
-    durable::write(&dir.join("sources.list"), &source(dir))?;
-    for folder in ["empty", "lists", "cache"] {
-        durable::fresh_folder(&dir.join(folder))?;
+    durable::write(&dir.join("Release"), &render_release_file(&index))?;
+    durable::write(&dir.join("prefs"), &render_preferences(packages))?;
+    durable::write(&dir.join("sources.list"), &sources_list_line(dir))?;
+    for subdir in ["empty", "lists", "cache"] {
+        durable::recreate_dir(&dir.join(subdir))?;
     }
     durable::sync(dir)?;
     let update =
         apt_get::with_stage(layout, dir, "apt-get").args(["-qq", "--error-on=any", "update"]);
-    let done = update.finish().await?;
+    let done = update.run_unchecked().await?;
     if done.status.success() {
         return Ok(());
     }
-    let said = super::sources::complaint(done.said());
-    Err(AptError::Said { doing: "reading the stage's index", said })
+    let message = super::sources::summarize_apt_errors(done.error_output());
+    Err(AptError::Failed { operation: "reading the stage's index", message })
 }
 
 /// Returns the `Packages` index of a plan's stage, or an empty string if there is none.
-pub fn index(layout: &Layout, id: &PlanId) -> Result<String, AptError> {
-    read_index(&layout.plan(id))
+pub fn read_stage_index(layout: &Layout, id: &PlanId) -> Result<String, AptError> {
+    read_index(&layout.plan_dir(id))
 }
 
 fn read_index(dir: &Path) -> Result<String, AptError> {
@@ -186,18 +195,19 @@ fn read_index(dir: &Path) -> Result<String, AptError> {
 /// Returns the packages in an index that depend on or recommend `name`, or a virtual package that
 /// `name` provides.
 #[must_use]
-pub fn needed_by(index: &str, name: &str) -> Vec<String> {
-    let is_it = |stanza: &&str| control::field(stanza, "Package") == Some(name);
-    let own = control::stanzas(index).find(is_it);
+pub fn find_dependents(index: &str, name: &str) -> Vec<String> {
+    let is_target = |stanza: &&str| control::field(stanza, "Package") == Some(name);
+    let own = control::stanzas(index).find(is_target);
     let provided = own.and_then(|stanza| control::field(stanza, "Provides")).unwrap_or_default();
-    let known: Vec<&str> = std::iter::once(name).chain(control::names(provided)).collect();
+    let provided_names: Vec<&str> =
+        std::iter::once(name).chain(control::relation_names(provided)).collect();
     let needs = |stanza: &&str| {
         ["Pre-Depends", "Depends", "Recommends"].iter().any(|field| {
             let relation = control::field(stanza, field).unwrap_or_default();
-            control::names(relation).any(|needed| known.contains(&needed))
+            control::relation_names(relation).any(|needed| provided_names.contains(&needed))
         })
     };
-    let others = control::stanzas(index).filter(|stanza| !is_it(stanza)).filter(needs);
+    let others = control::stanzas(index).filter(|stanza| !is_target(stanza)).filter(needs);
     let names: BTreeSet<&str> =
         others.filter_map(|stanza| control::field(stanza, "Package")).collect();
     names.into_iter().map(str::to_owned).collect()
@@ -206,7 +216,7 @@ pub fn needed_by(index: &str, name: &str) -> Vec<String> {
 /// Returns whether any of the changes is a downgrade. In an update, only a channel's release can
 /// request one.
 #[must_use]
-pub(crate) fn goes_back(packages: &[PackageChange]) -> bool {
+pub(crate) fn has_downgrade(packages: &[PackageChange]) -> bool {
     packages.iter().any(|package| {
         let from = package.from.as_ref();
         from.is_some_and(|from| deb_version::compare(from, &package.to).is_gt())
@@ -215,33 +225,37 @@ pub(crate) fn goes_back(packages: &[PackageChange]) -> bool {
 
 /// Returns the apt command that installs exactly the repository's packages and performs its
 /// removals.
-pub async fn upgrade(layout: &Layout, repository: &Repository) -> Result<Command, AptError> {
+pub async fn upgrade_command(
+    layout: &Layout,
+    repository: &LocalRepository,
+) -> Result<HostCommand, AptError> {
     let mut apt_get = apt_get::with_stage(layout, &repository.dir, "apt-get");
-    if goes_back(&repository.packages) {
+    if has_downgrade(&repository.packages) {
         apt_get = apt_get.arg("--allow-downgrades");
     }
     if repository.removes.is_empty() {
         return Ok(apt_get.args(["upgrade", "--with-new-pkgs"]));
     }
-    let removes = removals::arguments(&installed::query(layout).await?, &repository.removes);
+    let removes =
+        removals::removal_arguments(&installed::query_packages(layout).await?, &repository.removes);
     Ok(apt_get.arg("dist-upgrade").args(removes))
 }
 
 /// Simulates installing the repository's packages on the current system, without network access.
-pub(crate) async fn simulate(
+pub(crate) async fn simulate_upgrade(
     layout: &Layout,
-    repository: &Repository,
+    repository: &LocalRepository,
 ) -> Result<Simulation, AptError> {
-    let done = upgrade(layout, repository).await?.arg("-s").finish().await?;
+    let done = upgrade_command(layout, repository).await?.arg("-s").run_unchecked().await?;
     if done.status.success() {
         return simulation::parse(&done.stdout);
     }
-    let said = super::sources::complaint(done.said());
-    Err(AptError::Said { doing: "simulating the upgrade", said })
+    let message = super::sources::summarize_apt_errors(done.error_output());
+    Err(AptError::Failed { operation: "simulating the upgrade", message })
 }
 
 /// Deletes a plan's stage and the data saved for its rollback. The plan's JSON documents stay.
-pub fn clear(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
+pub fn clear_stage_and_rollback(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
     clear_stage(layout, id)?;
     super::plans::discard_rollback(layout, id)
 }
@@ -249,8 +263,8 @@ pub fn clear(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
 /// Deletes a plan's stage, but keeps the packages saved for its rollback. The reference to the file
 /// system snapshot is dropped, because a later rollback to it would lose all data written since.
 pub fn clear_stage(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
-    super::plans::withdraw(layout, id)?;
-    let dir = layout.plan(id);
+    super::plans::unmark_staged(layout, id)?;
+    let dir = layout.plan_dir(id);
     let parts = [
         "snapshot.json",
         "debs",
@@ -268,10 +282,15 @@ pub fn clear_stage(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
 
 /// Renders a package's entry in `Packages`: its control data, plus the file name, size and digest
 /// from the plan.
-fn stanza(id: &PlanId, package: &PackageChange, control: &str) -> Result<String, AptError> {
+fn render_index_entry(
+    id: &PlanId,
+    package: &PackageChange,
+    control: &str,
+) -> Result<String, AptError> {
     let expected = (package.name.as_str(), package.arch.as_str(), package.to.as_str());
     if control::identity(control) != Some(expected) {
-        let why = format!("{} contains a different package than the plan specifies", deb_name(package));
+        let why =
+            format!("{} contains a different package than the plan specifies", deb_name(package));
         return Err(AptError::Damaged { id: id.clone(), why });
     }
     Ok(format!(
@@ -283,7 +302,7 @@ fn stanza(id: &PlanId, package: &PackageChange, control: &str) -> Result<String,
     ))
 }
 
-fn release(index: &str) -> String {
+fn render_release_file(index: &str) -> String {
     let digest = hex(&Sha256::digest(index.as_bytes()));
     format!(
         "Origin: {ORIGIN}\nLabel: {ORIGIN}\nSuite: stage\nDate: Thu, 01 Jan 1970 00:00:00 UTC\n\
@@ -293,7 +312,7 @@ fn release(index: &str) -> String {
 }
 
 /// Renders pins that make the planned package versions apt's only candidates.
-fn preferences(packages: &[PackageChange]) -> String {
+fn render_preferences(packages: &[PackageChange]) -> String {
     let mut text = format!("Package: *\nPin: release o={ORIGIN}\nPin-Priority: -1\n");
     for package in packages {
         // apt does not accept `name:all` in a preferences file.
@@ -310,7 +329,7 @@ fn preferences(packages: &[PackageChange]) -> String {
 
 /// Returns the sources.list line for a local repository. It is marked as trusted because lockkeeper
 /// writes the index, whose digests determine the content.
-pub(super) fn source(dir: &Path) -> String {
+pub(super) fn sources_list_line(dir: &Path) -> String {
     format!("deb [trusted=yes] file:{}/ ./\n", dir.display())
 }
 
@@ -331,7 +350,7 @@ mod tests {
     #[test]
     fn pins_name_each_package_at_its_version_and_refuse_the_rest() {
         assert_eq!(
-            preferences(&plan().packages),
+            render_preferences(&plan().packages),
             "Package: *\nPin: release o=lockkeeper\nPin-Priority: -1\n\
              \nPackage: a\nPin: version 1\nPin-Priority: 1001\n\
              \nPackage: b:i386\nPin: version 2:1\nPin-Priority: 1001\n"
@@ -339,25 +358,25 @@ mod tests {
     }
 
     #[test]
-    fn who_needs_a_package_is_named_once_also_through_what_it_provides() {
+    fn dependents_are_listed_once_and_found_through_provides() {
         let index = "Package: web\nDepends: libc6 (>= 2), libfoo2 | libfoo1\n\n\
                      Package: web\nDepends: libfoo2\n\n\
                      Package: db\nRecommends: foo-engine\n\n\
                      Package: other\nSuggests: libfoo2\n\n\
                      Package: libfoo2\nProvides: foo-engine (= 2)\nDepends: libfoo2\n";
-        assert_eq!(needed_by(index, "libfoo2"), ["db", "web"]);
-        assert_eq!(needed_by("", "libfoo2"), Vec::<String>::new());
+        assert_eq!(find_dependents(index, "libfoo2"), ["db", "web"]);
+        assert_eq!(find_dependents("", "libfoo2"), Vec::<String>::new());
     }
 
     #[test]
     fn an_index_entry_carries_the_plans_digest_and_refuses_another_package() {
         let plan = plan();
         let control = "Package: a\nArchitecture: all\nVersion: 1\nDescription: x\n y\n";
-        let entry = stanza(&plan.id, &plan.packages[0], control).unwrap();
+        let entry = render_index_entry(&plan.id, &plan.packages[0], control).unwrap();
         let expected = format!("Filename: debs/a_all.deb\nSize: 7\nSHA256: {}\n\n", "0".repeat(64));
         assert!(entry.starts_with(control.trim_end()) && entry.ends_with(&expected), "{entry}");
         let other = control.replace("Version: 1", "Version: 3");
-        let error = stanza(&plan.id, &plan.packages[0], &other).unwrap_err();
+        let error = render_index_entry(&plan.id, &plan.packages[0], &other).unwrap_err();
         assert!(matches!(error, AptError::Damaged { .. }), "{error:?}");
     }
 }

@@ -1,8 +1,8 @@
 //! Turns apt's proposed upgrade into a plan: an exact set of package versions with digests.
 
-use lockkeeper_config::settings::{Phased, WithoutWayBack};
+use lockkeeper_config::settings::{NoRollbackPolicy, PhasedUpdatePolicy};
 use lockkeeper_core::packages::{
-    choice::Rules,
+    choice::SelectionRules,
     plan::{PackageChange, Plan},
 };
 use lockkeeper_host::layout::Layout;
@@ -10,14 +10,14 @@ use lockkeeper_host::layout::Layout;
 use super::{
     AptError,
     kept_back::reasons,
-    releases::Known,
+    releases::PolicyTable,
     removals,
-    search::{Search, exact, file_of},
-    simulation::{Install, Simulation},
+    search::{UpgradeSearch, exact_install_name, find_download},
+    simulation::{SimulatedInstall, Simulation},
     space,
-    uris::{self, Uri},
+    uris::{self, PackageDownload},
 };
-use crate::Resolved;
+use crate::ResolvedUpdates;
 
 /// Resolves the plan that the private lists and `rules` allow, limited to the packages that fit on
 /// disk. The system's holds and pins are respected, and nothing is downgraded unless a channel's
@@ -25,46 +25,56 @@ use crate::Resolved;
 ///
 /// `policy_with_stale` is apt's policy for the installed packages, from before the lists of broken
 /// sources were hidden.
-pub async fn resolve(
+pub async fn resolve_plan(
     layout: &Layout,
-    rules: &Rules,
-    phased: Phased,
-    without_rollback: WithoutWayBack,
-    with_stale: Known,
-) -> Result<Resolved, AptError> {
-    let mut search = Search::begin(layout, rules, phased, with_stale).await?;
+    rules: &SelectionRules,
+    phased: PhasedUpdatePolicy,
+    without_rollback: NoRollbackPolicy,
+    policy_with_stale: PolicyTable,
+) -> Result<ResolvedUpdates, AptError> {
+    let mut search = UpgradeSearch::begin(layout, rules, phased, policy_with_stale).await?;
     // Dropping one package may also drop its dependents and free enough space, so start by dropping
     // only one.
-    let mut most = 1;
+    let mut max_dropped = 1;
     let plan = loop {
-        search.settle(layout, rules, phased).await?;
-        let plan = plan(layout, &search.found).await?;
+        search.resolve_until_allowed(layout, rules, phased).await?;
+        let plan = plan_from_simulation(layout, &search.proposal).await?;
         let Some(wanted) = &plan else { break plan };
-        let without = space::too_much(layout, wanted, without_rollback, most).await?;
-        if without.is_empty() {
+        let dropped =
+            space::select_packages_to_drop(layout, wanted, without_rollback, max_dropped).await?;
+        if dropped.is_empty() {
             break plan;
         }
-        search.leave_out(without)?;
-        search.look_again(layout, phased).await?;
-        most *= 2;
+        search.drop_packages(dropped)?;
+        search.simulate_again(layout, phased).await?;
+        max_dropped *= 2;
     };
-    Ok(Resolved { plan, kept_back: reasons::explain(layout, rules, &search, phased).await? })
+    Ok(ResolvedUpdates {
+        plan,
+        kept_back: reasons::explain_kept_back(layout, rules, &search, phased).await?,
+    })
 }
 
-async fn plan(layout: &Layout, found: &Simulation) -> Result<Option<Plan>, AptError> {
-    let installs = &found.installs;
+async fn plan_from_simulation(
+    layout: &Layout,
+    simulation: &Simulation,
+) -> Result<Option<Plan>, AptError> {
+    let installs = &simulation.installs;
     if installs.is_empty() {
         return Ok(None);
     }
-    let files = uris::look_up(layout, installs.iter().map(exact)).await?;
-    let packages = installs.iter().map(|install| change(install, &files));
+    let files = uris::query_downloads(layout, installs.iter().map(exact_install_name)).await?;
+    let packages = installs.iter().map(|install| to_package_change(install, &files));
     let plan = Plan::new(packages.collect::<Result<_, _>>()?);
-    let removes = removals::of(layout, &found.removes).await?;
-    Ok(plan.map(|plan| plan.removing(removes)))
+    let removes = removals::from_apt_names(layout, &simulation.removes).await?;
+    Ok(plan.map(|plan| plan.with_removals(removes)))
 }
 
-fn change(install: &Install, files: &[Uri]) -> Result<PackageChange, AptError> {
-    let file = file_of(install, files);
+fn to_package_change(
+    install: &SimulatedInstall,
+    files: &[PackageDownload],
+) -> Result<PackageChange, AptError> {
+    let file = find_download(install, files);
     let (Some(size), Some(sha256)) = (file.map(|f| f.size), file.and_then(|f| f.sha256.clone()))
     else {
         return Err(AptError::NoDigest { package: format!("{} {}", install.name, install.to) });
@@ -93,18 +103,21 @@ mod tests {
         let installs = simulation::parse(upgrade).unwrap().installs;
         let [update, same] = &installs[..] else { panic!("{installs:?}") };
         assert!(same.is_reinstall() && !update.is_reinstall());
-        let found = change(update, &uris::parse(files).unwrap()).unwrap();
+        let found = to_package_change(update, &uris::parse(files).unwrap()).unwrap();
         assert_eq!((&*found.name, &*found.arch, &*found.to), ("lab-fast", "amd64", "1:2.0"));
         assert!(files.contains(&format!("_amd64v3.deb {} SHA256:{}", found.size, found.sha256)));
     }
 
     #[test]
-    fn a_package_without_a_sha256_makes_no_plan() {
+    fn package_without_a_sha256_is_an_error() {
         let install =
             simulation::parse("Inst a [1] (2 Lab:stable [all])").unwrap().installs.remove(0);
         for lines in ["", "'x' a_2_all.deb 5 MD5Sum:0", "'x' a_2_amd64.deb 5 SHA256:0"] {
             let files = uris::parse(lines).unwrap();
-            assert!(matches!(change(&install, &files), Err(AptError::NoDigest { .. })), "{lines}");
+            assert!(
+                matches!(to_package_change(&install, &files), Err(AptError::NoDigest { .. })),
+                "{lines}"
+            );
         }
     }
 }

@@ -12,22 +12,25 @@ use lockkeeper_host::layout::Layout;
 use super::{AptError, durable};
 
 /// The maintainer scripts that run when a version is replaced or removed.
-const LEAVING: [&str; 2] = ["prerm", "postrm"];
+const REMOVAL_SCRIPTS: [&str; 2] = ["prerm", "postrm"];
 
 /// Moves the `prerm` and `postrm` scripts of `packages` from dpkg's database into the plan's
 /// directory.
-pub(crate) fn set_aside<'a>(
+pub(crate) fn disable_removal_scripts<'a>(
     layout: &Layout,
     id: &PlanId,
     packages: impl Iterator<Item = &'a PackageChange>,
 ) -> Result<(), AptError> {
-    let aside = layout.plan(id).join("scripts");
-    durable::folder(&aside)?;
-    for file in packages.flat_map(files) {
-        let path = layout.at("var/lib/dpkg/info").join(&file);
+    let aside = layout.plan_dir(id).join("scripts");
+    durable::create_dir(&aside)?;
+    for file in packages.flat_map(script_file_names) {
+        let path = layout.system_path("var/lib/dpkg/info").join(&file);
         if path.exists() {
-            tracing::warn!(file, "disabling a maintainer script of the failed version for the rollback");
-            shift(&path, &aside.join(&file))?;
+            tracing::warn!(
+                file,
+                "disabling a maintainer script of the failed version for the rollback"
+            );
+            move_file(&path, &aside.join(&file))?;
         }
     }
     Ok(())
@@ -35,16 +38,16 @@ pub(crate) fn set_aside<'a>(
 
 /// Moves the disabled scripts back into dpkg's database. `packages` must still be at the version
 /// that the scripts belong to.
-pub fn put_back<'a>(
+pub fn restore_removal_scripts<'a>(
     layout: &Layout,
     id: &PlanId,
     packages: impl Iterator<Item = &'a PackageChange>,
 ) -> Result<(), AptError> {
-    let aside = layout.plan(id).join("scripts");
-    for file in packages.flat_map(files) {
-        let (from, to) = (aside.join(&file), layout.at("var/lib/dpkg/info").join(&file));
+    let aside = layout.plan_dir(id).join("scripts");
+    for file in packages.flat_map(script_file_names) {
+        let (from, to) = (aside.join(&file), layout.system_path("var/lib/dpkg/info").join(&file));
         if from.exists() && !to.exists() {
-            shift(&from, &to)?;
+            move_file(&from, &to)?;
         }
     }
     Ok(())
@@ -52,12 +55,12 @@ pub fn put_back<'a>(
 
 /// Returns the possible file names of a package's removal scripts. dpkg names those of multi-arch
 /// packages `name:arch.script`.
-fn files(package: &PackageChange) -> impl Iterator<Item = String> {
+fn script_file_names(package: &PackageChange) -> impl Iterator<Item = String> {
     let names = [package.name.clone(), format!("{}:{}", package.name, package.arch)];
-    names.into_iter().flat_map(|name| LEAVING.map(|script| format!("{name}.{script}")))
+    names.into_iter().flat_map(|name| REMOVAL_SCRIPTS.map(|script| format!("{name}.{script}")))
 }
 
-fn shift(from: &Path, to: &Path) -> Result<(), AptError> {
+fn move_file(from: &Path, to: &Path) -> Result<(), AptError> {
     fs::rename(from, to)
         // Renaming fails across file systems, so fall back to copying.
         .or_else(|_| fs::copy(from, to).and_then(|_| fs::remove_file(from)))

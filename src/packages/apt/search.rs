@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_config::settings::Phased;
+use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::{
-    channel::allowed::Allowed,
+    channel::allowed::AllowedPackages,
     packages::{
-        choice::{Candidate, Code, Objection, Rules},
+        choice::{Candidate, KeepBackCode, KeepBackReason, SelectionRules},
         deb_version,
         plan::PackageChange,
         removal::RemovalObstacle,
@@ -16,43 +16,42 @@ use lockkeeper_core::{
 use lockkeeper_host::layout::Layout;
 
 use super::{
-    AptError, apt_get,
-    hidden::{self, Hidden},
-    releases::{self, Known},
+    AptError, apt_get, cpu_variants, duplicate_versions,
+    hidden::{self, ResolverConstraints},
+    releases::{self, PolicyTable},
     removals,
-    simulation::{self, Install, Simulation},
-    sources, twins,
-    uris::{self, Uri},
-    variants,
+    simulation::{self, SimulatedInstall, Simulation},
+    sources,
+    uris::{self, PackageDownload},
 };
 
 /// The limit for resolver rounds. Each round hides one more version of some package, and no
 /// repository has this many versions.
-const ROUNDS: usize = 50;
+const MAX_ROUNDS: usize = 50;
 
 /// The state of the search for an allowed upgrade: apt's current proposal, and everything that the
 /// rules have rejected so far.
-pub(super) struct Search {
+pub(super) struct UpgradeSearch {
     /// The upgrade that apt proposes without the administrator's rules.
-    pub all: Simulation,
+    pub unrestricted: Simulation,
     /// The upgrade that apt proposes with the rejected versions hidden.
-    pub found: Simulation,
+    pub proposal: Simulation,
     /// The reason for each rejected version, keyed by name, architecture and version.
-    pub refused: BTreeMap<(String, String, String), Objection>,
+    pub refused: BTreeMap<(String, String, String), KeepBackReason>,
     /// The packages that apt wanted to remove but that must stay installed, each with the reason.
-    pub needed: BTreeMap<String, RemovalObstacle>,
+    pub refused_removals: BTreeMap<String, RemovalObstacle>,
     /// The pins and holds that keep apt from proposing rejected changes again.
-    hidden: Hidden,
+    constraints: ResolverConstraints,
     /// apt's policy for the installed packages, from before the lists of broken sources were
     /// hidden.
-    with_stale: Known,
+    policy_with_stale: PolicyTable,
     /// The apt-get subcommand to simulate: [`DIST_UPGRADE`] or [`UPGRADE`].
     command: &'static [&'static str],
 }
 
 /// Selects which package versions apt sees in a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sight {
+pub(super) enum VersionVisibility {
     /// All versions that the system's own configuration allows.
     Everything,
     /// The constraints that were written last apply: rejected versions are hidden, and packages
@@ -60,66 +59,67 @@ pub(super) enum Sight {
     WithoutHidden,
 }
 
-impl Search {
+impl UpgradeSearch {
     pub(super) async fn begin(
         layout: &Layout,
-        rules: &Rules,
-        phased: Phased,
-        with_stale: Known,
+        rules: &SelectionRules,
+        phased: PhasedUpdatePolicy,
+        policy_with_stale: PolicyTable,
     ) -> Result<Self, AptError> {
-        let command = if rules.removals { WHOLE } else { UPGRADE };
-        let all = simulate(layout, command, phased, Sight::Everything).await?;
+        let command = if rules.removals { DIST_UPGRADE } else { UPGRADE };
+        let all = simulate(layout, command, phased, VersionVisibility::Everything).await?;
         let mut search = Self {
-            found: all.clone(),
-            all,
+            proposal: all.clone(),
+            unrestricted: all,
             refused: BTreeMap::new(),
-            needed: BTreeMap::new(),
-            hidden: Hidden::default(),
-            with_stale,
+            refused_removals: BTreeMap::new(),
+            constraints: ResolverConstraints::default(),
+            policy_with_stale,
             command,
         };
-        for package in rules.release.iter().flat_map(Allowed::leads_back_to) {
-            search.hidden.prefer(&package.name, &package.arch, &package.version);
+        for package in rules.release.iter().flat_map(AllowedPackages::downgrade_targets) {
+            search.constraints.prefer(&package.name, &package.arch, &package.version);
         }
-        if !search.hidden.is_empty() {
-            search.look_again(layout, phased).await?;
+        if !search.constraints.is_empty() {
+            search.simulate_again(layout, phased).await?;
         }
         Ok(search)
     }
 
     /// Repeats the simulation, hiding the rejected versions each time, until the rules accept apt's
     /// proposal.
-    pub(super) async fn settle(
+    pub(super) async fn resolve_until_allowed(
         &mut self,
         layout: &Layout,
-        rules: &Rules,
-        phased: Phased,
+        rules: &SelectionRules,
+        phased: PhasedUpdatePolicy,
     ) -> Result<(), AptError> {
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_ROUNDS {
             if self.hide_reinstalls() {
-                self.look_again(layout, phased).await?;
+                self.simulate_again(layout, phased).await?;
                 continue;
             }
-            let refused = refused(layout, rules, self).await?;
-            let needed = removals::refused(layout, rules, &self.found.removes).await?;
-            if refused.is_empty() && needed.is_empty() {
+            let refused = find_rejected(layout, rules, self).await?;
+            let refused_removals =
+                removals::find_refused_removals(layout, rules, &self.proposal.removes).await?;
+            if refused.is_empty() && refused_removals.is_empty() {
                 return Ok(());
             }
-            for (package, why) in needed {
-                if !self.hidden.fix(&package.name, &package.arch) {
+            for (package, why) in refused_removals {
+                if !self.constraints.hold(&package.name, &package.arch) {
                     // apt removes the package despite the hold, so fall back to an upgrade without
                     // any removals.
                     self.command = UPGRADE;
                 }
-                self.needed.insert(package.name, why);
+                self.refused_removals.insert(package.name, why);
             }
             for (install, why) in refused {
-                self.hidden.add(&install.name, &install.arch, &install.to);
+                self.constraints.hide(&install.name, &install.arch, &install.to);
                 self.refused.insert((install.name, install.arch, install.to), why);
             }
-            self.look_again(layout, phased).await?;
+            self.simulate_again(layout, phased).await?;
         }
-        Err(goes_on())
+        Err(not_converging_error())
     }
 
     /// Hides other builds of installed versions, such as another CPU variant, and returns whether
@@ -127,155 +127,169 @@ impl Search {
     /// builds.
     fn hide_reinstalls(&mut self) -> bool {
         let mut found = false;
-        for install in self.found.installs.iter().filter(|install| install.is_reinstall()) {
-            self.hidden.add(&install.name, &install.arch, &install.to);
+        for install in self.proposal.installs.iter().filter(|install| install.is_reinstall()) {
+            self.constraints.hide(&install.name, &install.arch, &install.to);
             found = true;
         }
         found
     }
 
     /// Hides the packages that do not fit on disk.
-    pub(super) fn leave_out(
+    pub(super) fn drop_packages(
         &mut self,
-        without: Vec<(PackageChange, Objection)>,
+        dropped: Vec<(PackageChange, KeepBackReason)>,
     ) -> Result<(), AptError> {
-        for (PackageChange { name, arch, to, .. }, why) in without {
-            if !self.hidden.add(&name, &arch, &to) {
-                return Err(goes_on());
+        for (PackageChange { name, arch, to, .. }, why) in dropped {
+            if !self.constraints.hide(&name, &arch, &to) {
+                return Err(not_converging_error());
             }
             self.refused.insert((name, arch, to), why);
         }
         Ok(())
     }
 
-    pub(super) async fn look_again(
+    pub(super) async fn simulate_again(
         &mut self,
         layout: &Layout,
-        phased: Phased,
+        phased: PhasedUpdatePolicy,
     ) -> Result<(), AptError> {
-        hidden::write(layout, &self.hidden).await?;
-        self.found = simulate(layout, self.command, phased, Sight::WithoutHidden).await?;
+        hidden::write_constraints(layout, &self.constraints).await?;
+        self.proposal =
+            simulate(layout, self.command, phased, VersionVisibility::WithoutHidden).await?;
         Ok(())
     }
 }
 
-fn goes_on() -> AptError {
-    let said = "apt keeps proposing package versions that were excluded".to_owned();
-    AptError::Said { doing: DOING, said }
+fn not_converging_error() -> AptError {
+    let message = "apt keeps proposing package versions that were excluded".to_owned();
+    AptError::Failed { operation: ERROR_CONTEXT, message }
 }
 
 /// Returns the versions in apt's current proposal that the rules reject, each with the reason.
-async fn refused(
+async fn find_rejected(
     layout: &Layout,
-    rules: &Rules,
-    search: &Search,
-) -> Result<Vec<(Install, Objection)>, AptError> {
-    let installs = &search.found.installs;
-    let known = if rules.ask_for_origins() && !installs.is_empty() {
+    rules: &SelectionRules,
+    search: &UpgradeSearch,
+) -> Result<Vec<(SimulatedInstall, KeepBackReason)>, AptError> {
+    let installs = &search.proposal.installs;
+    let policy = if rules.needs_origins() && !installs.is_empty() {
         let names: BTreeSet<String> =
             installs.iter().map(|p| format!("{}:{}", p.name, p.arch)).collect();
-        releases::look_up(layout, names.into_iter()).await?
+        releases::query_policy(layout, names.into_iter()).await?
     } else {
-        Known::default()
+        PolicyTable::default()
     };
-    let objection = |install: &Install| {
+    let objection = |install: &SimulatedInstall| {
         let candidate = Candidate {
             name: &install.name,
             arch: &install.arch,
             version: &install.to,
             is_new: install.from.is_none(),
-            releases: known.releases(&install.name, &install.arch, &install.to),
+            releases: policy.releases(&install.name, &install.arch, &install.to),
         };
         // If the administrator has pinned a package to an older version, do not install a newer one
         // instead.
         let older = || {
             let text = "apt would install an older version";
-            let same = |p: &&Install| (&p.name, &p.arch) == (&install.name, &install.arch);
-            let pinned = search.all.installs.iter().find(same).is_some_and(Install::is_downgrade);
-            (pinned || install.is_downgrade()).then(|| Objection::new(Code::Downgrade, text))
+            let same = |p: &&SimulatedInstall| (&p.name, &p.arch) == (&install.name, &install.arch);
+            let pinned = search
+                .unrestricted
+                .installs
+                .iter()
+                .find(same)
+                .is_some_and(SimulatedInstall::is_downgrade);
+            (pinned || install.is_downgrade())
+                .then(|| KeepBackReason::new(KeepBackCode::Downgrade, text))
         };
-        let back = rules.release.as_ref().is_some_and(Allowed::leads_back);
-        let older = || older().filter(|_| !back);
+        let allows_downgrades =
+            rules.release.as_ref().is_some_and(AllowedPackages::requires_downgrade);
+        let older = || older().filter(|_| !allows_downgrades);
         // A package that is pinned to a source must not move to another source during an outage.
         let reserved = || {
-            let preferred = search.with_stale.candidate(&install.name, &install.arch)?;
+            let preferred = search.policy_with_stale.candidate(&install.name, &install.arch)?;
             let text = "apt's preferences pin it to a package source that is broken";
             let is_beyond = deb_version::compare(&install.to, preferred).is_gt();
-            is_beyond.then(|| Objection::new(Code::Pinned, text))
+            is_beyond.then(|| KeepBackReason::new(KeepBackCode::Pinned, text))
         };
         rules
-            .objection(candidate)
+            .keep_back_reason(candidate)
             .or_else(older)
             .or_else(reserved)
             .map(|why| (install.clone(), why))
     };
     let mut refused: Vec<_> = installs.iter().filter_map(objection).collect();
-    let disputed = |install: &&Install| {
-        rules.is_disputed(known.releases(&install.name, &install.arch, &install.to))
+    let disputed = |install: &&SimulatedInstall| {
+        rules.has_disallowed_archive(policy.releases(&install.name, &install.arch, &install.to))
             && refused.iter().all(|(other, _)| other != *install)
     };
-    let disputed: Vec<&Install> = installs.iter().filter(disputed).collect();
-    refused.extend(by_file(layout, rules, &known, &disputed).await?);
-    refused.extend(by_digest(layout, rules, installs, &refused).await?);
+    let disputed: Vec<&SimulatedInstall> = installs.iter().filter(disputed).collect();
+    refused.extend(reject_by_download_source(layout, rules, &policy, &disputed).await?);
+    refused.extend(reject_by_digest(layout, rules, installs, &refused).await?);
     Ok(refused)
 }
 
 /// Rejects packages whose digest does not match the channel's release. Packages that are already in
 /// `refused` are skipped.
-async fn by_digest(
+async fn reject_by_digest(
     layout: &Layout,
-    rules: &Rules,
-    installs: &[Install],
-    refused: &[(Install, Objection)],
-) -> Result<Vec<(Install, Objection)>, AptError> {
-    let good = |install: &&Install| refused.iter().all(|(other, _)| other != *install);
-    let good: Vec<&Install> = installs.iter().filter(good).collect();
-    if rules.release.is_none() || good.is_empty() {
+    rules: &SelectionRules,
+    installs: &[SimulatedInstall],
+    refused: &[(SimulatedInstall, KeepBackReason)],
+) -> Result<Vec<(SimulatedInstall, KeepBackReason)>, AptError> {
+    let is_accepted =
+        |install: &&SimulatedInstall| refused.iter().all(|(other, _)| other != *install);
+    let accepted: Vec<&SimulatedInstall> = installs.iter().filter(is_accepted).collect();
+    if rules.release.is_none() || accepted.is_empty() {
         return Ok(Vec::new());
     }
-    let files = uris::look_up(layout, good.iter().map(|install| exact(install))).await?;
-    let objection = |install: &&Install| {
-        let sha256 = file_of(install, &files).and_then(|file| file.sha256.as_deref());
+    let files =
+        uris::query_downloads(layout, accepted.iter().map(|install| exact_install_name(install)))
+            .await?;
+    let objection = |install: &&SimulatedInstall| {
+        let sha256 = find_download(install, &files).and_then(|file| file.sha256.as_deref());
         let package = format!("{}:{}", install.name, install.arch);
-        rules.digest_objection(&package, sha256).map(|why| ((*install).clone(), why))
+        rules.digest_rejection(&package, sha256).map(|why| ((*install).clone(), why))
     };
-    Ok(good.iter().filter_map(objection).collect())
+    Ok(accepted.iter().filter_map(objection).collect())
 }
 
 /// Checks versions that both an allowed and a disallowed repository offer. A version is rejected if
 /// apt would download it from the disallowed one, unless both files have the same digest.
-async fn by_file(
+async fn reject_by_download_source(
     layout: &Layout,
-    rules: &Rules,
-    known: &Known,
-    disputed: &[&Install],
-) -> Result<Vec<(Install, Objection)>, AptError> {
+    rules: &SelectionRules,
+    policy: &PolicyTable,
+    disputed: &[&SimulatedInstall],
+) -> Result<Vec<(SimulatedInstall, KeepBackReason)>, AptError> {
     if disputed.is_empty() {
         return Ok(Vec::new());
     }
-    let files = uris::look_up(layout, disputed.iter().map(|install| exact(install))).await?;
-    let objection = |install: &&Install| {
-        let uri = file_of(install, &files).map_or("", |file| file.uri.as_str());
-        let releases = known.releases(&install.name, &install.arch, &install.to);
-        rules.file_objection(releases, uri).map(|why| ((*install).clone(), why))
+    let files =
+        uris::query_downloads(layout, disputed.iter().map(|install| exact_install_name(install)))
+            .await?;
+    let objection = |install: &&SimulatedInstall| {
+        let uri = find_download(install, &files).map_or("", |file| file.uri.as_str());
+        let releases = policy.releases(&install.name, &install.arch, &install.to);
+        rules.uri_rejection(releases, uri).map(|why| ((*install).clone(), why))
     };
     let mut refused: Vec<_> = disputed.iter().filter_map(objection).collect();
     if !refused.is_empty() {
-        let names = refused.iter().map(|(install, _)| exact(install));
-        let wanted = twins::wanted(layout, rules, names).await?;
-        let sha256 = |install: &Install, files| file_of(install, files)?.sha256.as_ref();
+        let names = refused.iter().map(|(install, _)| exact_install_name(install));
+        let allowed_files = duplicate_versions::query_allowed_files(layout, rules, names).await?;
+        let sha256 =
+            |install: &SimulatedInstall, files| find_download(install, files)?.sha256.as_ref();
         refused.retain(|(install, _)| {
             let found = sha256(install, &files);
-            found.is_none() || found != sha256(install, &wanted)
+            found.is_none() || found != sha256(install, &allowed_files)
         });
     }
     Ok(refused)
 }
 
-const DOING: &str = "resolving the upgrade";
+const ERROR_CONTEXT: &str = "resolving the upgrade";
 
 /// The apt-get subcommand that installs all available updates, even if it must remove packages.
-pub(super) const WHOLE: &[&str] = &["dist-upgrade"];
+pub(super) const DIST_UPGRADE: &[&str] = &["dist-upgrade"];
 
 /// The apt-get subcommand that upgrades without ever removing a package.
 const UPGRADE: &[&str] = &["upgrade", "--with-new-pkgs"];
@@ -284,42 +298,48 @@ const UPGRADE: &[&str] = &["upgrade", "--with-new-pkgs"];
 pub(super) async fn simulate(
     layout: &Layout,
     command: &[&str],
-    phased: Phased,
-    sight: Sight,
+    phased: PhasedUpdatePolicy,
+    visibility: VersionVisibility,
 ) -> Result<Simulation, AptError> {
-    let mut simulate = apt_get::with_our_lists(layout, "apt-get");
+    let mut simulate = apt_get::with_private_lists(layout, "apt-get");
     simulate = simulate.arg("-o").arg(match phased {
-        Phased::Ignore => "APT::Get::Always-Include-Phased-Updates=true",
+        PhasedUpdatePolicy::Ignore => "APT::Get::Always-Include-Phased-Updates=true",
         // apt installs all phased updates in a chroot, and `ischroot` mistakes our mount namespace
         // for one.
-        Phased::Respect => "Dir::Bin::ischroot=/bin/false",
+        PhasedUpdatePolicy::Respect => "Dir::Bin::ischroot=/bin/false",
     });
-    if command == WHOLE {
+    if command == DIST_UPGRADE {
         // apt's newer solver skips an update rather than remove a manually installed package. From
         // apt 3.3 on, no option changes that.
         simulate = simulate.args(["-o", "APT::Solver=internal"]);
     }
-    if sight == Sight::WithoutHidden {
-        simulate = hidden::fixed(layout, simulate);
+    if visibility == VersionVisibility::WithoutHidden {
+        simulate = hidden::with_pins_and_holds(layout, simulate);
     }
     // At a higher quiet level, apt omits the list of kept-back packages.
-    let done = simulate.args(["-o", "quiet=1", "-s"]).args(command).finish().await?;
+    let done = simulate.args(["-o", "quiet=1", "-s"]).args(command).run_unchecked().await?;
     if !done.status.success() {
-        return Err(AptError::Said { doing: DOING, said: sources::blocked(&done) });
+        return Err(AptError::Failed {
+            operation: ERROR_CONTEXT,
+            message: sources::explain_resolver_failure(&done),
+        });
     }
     let found = simulation::parse(&done.stdout)?;
     if command == UPGRADE && !found.removes.is_empty() {
-        let said = format!("apt would remove {}", found.removes.join(", "));
-        return Err(AptError::Said { doing: DOING, said });
+        let message = format!("apt would remove {}", found.removes.join(", "));
+        return Err(AptError::Failed { operation: ERROR_CONTEXT, message });
     }
     Ok(found)
 }
 
-pub(super) fn exact(install: &Install) -> String {
+pub(super) fn exact_install_name(install: &SimulatedInstall) -> String {
     format!("{}:{}={}", install.name, install.arch, install.to)
 }
 
-pub(super) fn file_of<'a>(install: &Install, files: &'a [Uri]) -> Option<&'a Uri> {
+pub(super) fn find_download<'a>(
+    install: &SimulatedInstall,
+    files: &'a [PackageDownload],
+) -> Option<&'a PackageDownload> {
     let same = files.iter().filter(|file| file.name == install.name && file.version == install.to);
-    variants::select_file(same.map(|file| (file.arch.as_str(), file)), &install.arch)
+    cpu_variants::select_file(same.map(|file| (file.arch.as_str(), file)), &install.arch)
 }

@@ -8,7 +8,7 @@ use super::AptError;
 
 /// A package that apt would install or upgrade: one `Inst` line of a simulation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Install {
+pub struct SimulatedInstall {
     /// The package name, without architecture.
     pub name: String,
     pub arch: String,
@@ -20,7 +20,7 @@ pub struct Install {
     pub origin: String,
 }
 
-impl Install {
+impl SimulatedInstall {
     #[must_use]
     pub(crate) fn is_downgrade(&self) -> bool {
         self.from.as_ref().is_some_and(|from| deb_version::compare(from, &self.to).is_gt())
@@ -38,7 +38,7 @@ impl Install {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Simulation {
     /// The packages that apt would unpack, in apt's order.
-    pub installs: Vec<Install>,
+    pub installs: Vec<SimulatedInstall>,
     /// The names of the packages that apt would remove.
     pub removes: Vec<String>,
     /// The packages (`name` or `name:arch`) that have a newer version, but that apt keeps back.
@@ -57,9 +57,9 @@ pub(crate) enum Downgrades {
 /// The differences between a simulation and the expected changes: each kind of difference, with its
 /// packages.
 #[derive(Debug)]
-pub struct Difference(Vec<(&'static str, Vec<String>)>);
+pub struct SimulationDifference(Vec<(&'static str, Vec<String>)>);
 
-impl fmt::Display for Difference {
+impl fmt::Display for SimulationDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = self.0.iter().map(|(kind, names)| format!("{kind} {}", names.join(", ")));
         f.write_str(&parts.collect::<Vec<_>>().join("; "))
@@ -73,44 +73,47 @@ impl Simulation {
     pub(crate) fn difference(
         &self,
         wanted: &BTreeSet<String>,
-        goes: &[(&str, &str)],
+        removals: &[(&str, &str)],
         downgrades: Downgrades,
-    ) -> Option<Difference> {
+    ) -> Option<SimulationDifference> {
         let found: BTreeSet<String> =
             self.installs.iter().map(|p| format!("{}:{}={}", p.name, p.arch, p.to)).collect();
         let older =
             self.installs.iter().filter(|p| downgrades == Downgrades::Unwanted && p.is_downgrade());
-        let stays =
-            |(name, arch): &&(&str, &str)| !self.removes.iter().any(|gone| calls(gone, name, arch));
-        let unwanted = |gone: &&String| !goes.iter().any(|(name, arch)| calls(gone, name, arch));
-        let list = |what, names: Vec<&str>| {
-            (!names.is_empty()).then(|| (what, names.into_iter().map(str::to_owned).collect()))
+        let is_kept = |(name, arch): &&(&str, &str)| {
+            !self.removes.iter().any(|removed| is_apt_name_for(removed, name, arch))
+        };
+        let unwanted = |removed: &&String| {
+            !removals.iter().any(|(name, arch)| is_apt_name_for(removed, name, arch))
+        };
+        let list = |kind, names: Vec<&str>| {
+            (!names.is_empty()).then(|| (kind, names.into_iter().map(str::to_owned).collect()))
         };
         let parts = [
             list("without", wanted.difference(&found).map(String::as_str).collect()),
             list("with", found.difference(wanted).map(String::as_str).collect()),
             list("downgrading", older.map(|p| p.name.as_str()).collect()),
-            list("keeping", goes.iter().filter(stays).map(|(name, _)| *name).collect()),
+            list("keeping", removals.iter().filter(is_kept).map(|(name, _)| *name).collect()),
             list("removing", self.removes.iter().filter(unwanted).map(String::as_str).collect()),
         ];
         let parts: Vec<_> = parts.into_iter().flatten().collect();
-        (!parts.is_empty()).then_some(Difference(parts))
+        (!parts.is_empty()).then_some(SimulationDifference(parts))
     }
 }
 
 /// Returns whether `apt_name` refers to the given package. apt writes `name`, or `name:arch` for a
 /// foreign architecture.
 #[must_use]
-pub fn calls(written: &str, name: &str, arch: &str) -> bool {
-    match written.split_once(':') {
-        Some(written) => written == (name, arch),
-        None => written == name,
+pub fn is_apt_name_for(apt_name: &str, name: &str, arch: &str) -> bool {
+    match apt_name.split_once(':') {
+        Some(qualified) => qualified == (name, arch),
+        None => apt_name == name,
     }
 }
 
 /// The headings of the two package lists in apt's output that lockkeeper parses.
-const KEPT: &str = "The following packages have been kept back:";
-const DEFERRED: &str = "The following upgrades have been deferred due to phasing:";
+const KEPT_BACK_HEADING: &str = "The following packages have been kept back:";
+const DEFERRED_HEADING: &str = "The following upgrades have been deferred due to phasing:";
 
 /// Parses the output of `apt-get --simulate`: the `Inst` and `Remv` lines, and the lists of
 /// kept-back and deferred packages.
@@ -121,16 +124,18 @@ pub fn parse(text: &str) -> Result<Simulation, AptError> {
         if let Some(names) = line.strip_prefix("  ") {
             let names = names.split_whitespace().map(str::to_owned);
             match title {
-                KEPT => found.kept.extend(names),
-                DEFERRED => found.deferred.extend(names),
+                KEPT_BACK_HEADING => found.kept.extend(names),
+                DEFERRED_HEADING => found.deferred.extend(names),
                 _ => {}
             }
             continue;
         }
         title = line;
         if let Some(rest) = line.strip_prefix("Inst ") {
-            let install = install(rest)
-                .ok_or_else(|| AptError::Output { program: "apt-get", line: line.to_owned() })?;
+            let install = parse_inst_line(rest).ok_or_else(|| AptError::UnexpectedOutput {
+                program: "apt-get",
+                line: line.to_owned(),
+            })?;
             found.installs.push(install);
         } else if let Some(rest) = line.strip_prefix("Remv ") {
             found.removes.push(rest.split(' ').next().unwrap_or(rest).to_owned());
@@ -141,7 +146,7 @@ pub fn parse(text: &str) -> Result<Simulation, AptError> {
 
 /// Parses the rest of an `Inst` line: `NAME[:ARCH] [OLD] (NEW ORIGIN, ORIGIN [ARCH]) [STILL BROKEN
 /// PACKAGES]`.
-fn install(rest: &str) -> Option<Install> {
+fn parse_inst_line(rest: &str) -> Option<SimulatedInstall> {
     let (full_name, rest) = rest.split_once(' ')?;
     let name = full_name.split_once(':').map_or(full_name, |(name, _)| name);
     let (from, rest) = match rest.strip_prefix('[') {
@@ -151,7 +156,7 @@ fn install(rest: &str) -> Option<Install> {
     let (inside, _) = rest.strip_prefix('(')?.split_once(')')?;
     let (inside, arch) = inside.strip_suffix(']')?.rsplit_once('[')?;
     let (to, origin) = inside.split_once(' ')?;
-    Some(Install {
+    Some(SimulatedInstall {
         name: name.to_owned(),
         arch: arch.to_owned(),
         from,
@@ -164,41 +169,45 @@ fn install(rest: &str) -> Option<Install> {
 mod tests {
     use super::*;
 
-    fn one(line: &str) -> Install {
+    fn parse_single(line: &str) -> SimulatedInstall {
         parse(line).unwrap().installs.remove(0)
     }
 
     #[test]
     fn an_upgrade_has_an_old_version_and_a_new_package_has_none() {
-        let found = one("Inst base-files [12.4] (12.4+deb12u12 Debian:12.12/oldstable [amd64])");
+        let found =
+            parse_single("Inst base-files [12.4] (12.4+deb12u12 Debian:12.12/oldstable [amd64])");
         assert_eq!(found.from.as_deref(), Some("12.4"));
         assert_eq!((found.to.as_str(), found.arch.as_str()), ("12.4+deb12u12", "amd64"));
         assert_eq!(found.origin, "Debian:12.12/oldstable");
-        assert_eq!(one("Inst delta (0.1 Lab:stable [all])").from, None);
+        assert_eq!(parse_single("Inst delta (0.1 Lab:stable [all])").from, None);
     }
 
     #[test]
     fn a_foreign_architecture_is_not_part_of_the_name() {
-        let found = one("Inst libc6:i386 [2.36-9] (2.36-9+deb12u13 Debian:12/x [i386]) []");
+        let found =
+            parse_single("Inst libc6:i386 [2.36-9] (2.36-9+deb12u13 Debian:12/x [i386]) []");
         assert_eq!((found.name.as_str(), found.arch.as_str()), ("libc6", "i386"));
     }
 
     #[test]
-    fn several_origins_stay_together_and_none_is_empty() {
-        let found = one("Inst a [1:1~rc1] (1:1 Debian:12/stable, Debian-Security:12/x [all]) [b ]");
+    fn origin_holds_several_repositories_or_is_empty() {
+        let found = parse_single(
+            "Inst a [1:1~rc1] (1:1 Debian:12/stable, Debian-Security:12/x [all]) [b ]",
+        );
         assert_eq!(found.origin, "Debian:12/stable, Debian-Security:12/x");
-        assert_eq!(one("Inst a (1  [all])").origin, "");
+        assert_eq!(parse_single("Inst a (1  [all])").origin, "");
     }
 
     #[test]
-    fn a_line_that_cannot_be_read_is_an_error_not_a_package_less() {
+    fn malformed_inst_line_is_an_error_and_not_skipped() {
         for line in ["Inst a", "Inst a [1]", "Inst a [1] (2 x)", "Inst a (2"] {
-            assert!(matches!(parse(line), Err(AptError::Output { .. })), "{line}");
+            assert!(matches!(parse(line), Err(AptError::UnexpectedOutput { .. })), "{line}");
         }
     }
 
     #[test]
-    fn what_is_left_out_is_told_apart_from_what_is_not() {
+    fn kept_back_and_deferred_packages_are_separate_from_upgrades() {
         let text = "\
 The following upgrades have been deferred due to phasing:
   d1
@@ -217,16 +226,16 @@ Inst c [1] (2 Lab:stable [all])
     }
 
     #[test]
-    fn a_difference_names_what_is_missing_what_is_more_and_what_goes_or_stays() {
+    fn difference_lists_missing_extra_kept_and_removed_packages() {
         let text = "Inst a [1] (2 Lab:stable [all])\nInst b [2] (1 Lab:stable [all])\n\
                     Remv old [1]\nRemv lib:i386 [1]\n";
         let found = parse(text).unwrap();
         let wanted = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let exactly = wanted(&["a:all=2", "b:all=1"]);
-        let goes = [("old", "amd64"), ("lib", "i386")];
-        assert!(found.difference(&exactly, &goes, Downgrades::Wanted).is_none());
+        let removals = [("old", "amd64"), ("lib", "i386")];
+        assert!(found.difference(&exactly, &removals, Downgrades::Wanted).is_none());
         assert_eq!(
-            found.difference(&exactly, &goes, Downgrades::Unwanted).unwrap().to_string(),
+            found.difference(&exactly, &removals, Downgrades::Unwanted).unwrap().to_string(),
             "downgrading b"
         );
         let other = wanted(&["a:all=2", "c:all=1"]);
@@ -240,7 +249,7 @@ Inst c [1] (2 Lab:stable [all])
     }
 
     #[test]
-    fn removals_are_seen() {
+    fn remv_lines_are_parsed() {
         let found = parse("Remv lab-old [1.0] [lab-new ]\nConf x (1 y [all])\n").unwrap();
         assert_eq!(found.removes, ["lab-old"]);
         assert!(found.installs.is_empty());

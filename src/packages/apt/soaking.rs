@@ -11,8 +11,8 @@ use std::{fs, path::Path};
 use lockkeeper_core::{
     error::chain,
     packages::{
-        canary::Ripe,
-        choice::{Code, KeptBack, Origins},
+        canary::SoakedVersions,
+        choice::{KeepBackCode, KeptBack, Origins},
         deb_version,
         plan::{PackageChange, Plan},
     },
@@ -22,9 +22,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AptError,
-    download::download,
+    download::download_packages,
     durable, installed,
-    repository::{self, Repository},
+    repository::{self, LocalRepository},
 };
 
 const SCHEMA: u32 = 1;
@@ -32,7 +32,7 @@ const SCHEMA: u32 = 1;
 const MANIFEST: &str = "batch.json";
 
 #[derive(Serialize, Deserialize)]
-struct Batch {
+struct BatchManifest {
     schema: u32,
     /// The value of `packages.origins` under which the batch was downloaded.
     origins: String,
@@ -40,23 +40,24 @@ struct Batch {
 }
 
 /// The packages that a machine has saved while they soak on the canary group.
-pub(super) struct Store<'a> {
+pub(super) struct SoakStore<'a> {
     layout: &'a Layout,
-    ripe: &'a Ripe,
+    verified: &'a SoakedVersions,
     origins: String,
     batches: Vec<Plan>,
 }
 
-impl<'a> Store<'a> {
+impl<'a> SoakStore<'a> {
     /// Loads the saved batches, and deletes those that are damaged or no longer useful.
     pub(super) async fn open(
         layout: &'a Layout,
-        ripe: &'a Ripe,
+        verified: &'a SoakedVersions,
         origins: &Origins,
     ) -> Result<Self, AptError> {
-        let mut store = Self { layout, ripe, origins: format!("{origins:?}"), batches: Vec::new() };
-        for entry in fs::read_dir(layout.soaking()).into_iter().flatten().flatten() {
-            match store.load(&entry.path()).await? {
+        let mut store =
+            Self { layout, verified, origins: format!("{origins:?}"), batches: Vec::new() };
+        for entry in fs::read_dir(layout.soaking_packages_dir()).into_iter().flatten().flatten() {
+            match store.load_batch(&entry.path()).await? {
                 Some(batch) => store.batches.push(batch),
                 None => durable::remove(&entry.path())?,
             }
@@ -64,36 +65,48 @@ impl<'a> Store<'a> {
         Ok(store)
     }
 
-    async fn load(&self, directory: &Path) -> Result<Option<Plan>, AptError> {
-        let manifest = state_file::read::<Batch>(&directory.join(MANIFEST), SCHEMA);
-        let Ok(Some(Batch { origins, plan, .. })) = manifest else { return Ok(None) };
-        let have = installed::query(self.layout).await?;
+    async fn load_batch(&self, directory: &Path) -> Result<Option<Plan>, AptError> {
+        let manifest = state_file::read::<BatchManifest>(&directory.join(MANIFEST), SCHEMA);
+        let Ok(Some(BatchManifest { origins, plan, .. })) = manifest else { return Ok(None) };
+        let installed = installed::query_packages(self.layout).await?;
         let is_useful = |package: &PackageChange| {
-            let current = installed::find(&have, package).filter(|have| have.is_complete());
+            let current = installed::find_package(&installed, package)
+                .filter(|current| current.is_complete());
             // A halted canary group lists no versions, but its versions become valid again after
             // `resume`.
-            (self.ripe.halted.is_some() || self.is_ripe(package) || self.is_soaking(package))
-                && current
-                    .is_none_or(|have| deb_version::compare(&package.to, &have.version).is_gt())
+            (self.verified.halted.is_some()
+                || self.has_finished_soaking(package)
+                || self.is_soaking(package))
+                && current.is_none_or(|current| {
+                    deb_version::compare(&package.to, &current.version).is_gt()
+                })
         };
         let keep = origins == self.origins
             && plan.packages.iter().any(is_useful)
-            && repository::verify(&Repository::soaking(self.layout, &plan)).await.is_ok();
+            && repository::verify_debs(&LocalRepository::for_soaking_batch(self.layout, &plan))
+                .await
+                .is_ok();
         Ok(keep.then_some(plan))
     }
 
     /// Returns a sources.list line for each batch with a version that has finished soaking.
-    pub(super) fn sources(&self) -> Vec<String> {
-        let has_ripe = |batch: &&Plan| batch.packages.iter().any(|package| self.is_ripe(package));
-        let source = |batch| repository::source(Repository::soaking(self.layout, batch).dir());
-        self.batches.iter().filter(has_ripe).map(source).collect()
+    pub(super) fn sources_list_lines(&self) -> Vec<String> {
+        let has_soaked =
+            |batch: &&Plan| batch.packages.iter().any(|package| self.has_finished_soaking(package));
+        let source = |batch| {
+            repository::sources_list_line(
+                LocalRepository::for_soaking_batch(self.layout, batch).dir(),
+            )
+        };
+        self.batches.iter().filter(has_soaked).map(source).collect()
     }
 
     /// Resets the origin of each saved package in `plan` to the repository that it was downloaded
     /// from, because the origin identifies security updates.
     pub(super) fn restore_origins(&self, plan: &mut Plan) {
         for package in &mut plan.packages {
-            if let Some(saved) = self.saved().find(|saved| saved.sha256 == package.sha256) {
+            if let Some(saved) = self.saved_packages().find(|saved| saved.sha256 == package.sha256)
+            {
                 package.origin.clone_from(&saved.origin);
             }
         }
@@ -101,12 +114,16 @@ impl<'a> Store<'a> {
 
     /// Returns whether a package that waits for the canary has a soaking version that is not saved
     /// yet.
-    pub(super) fn lacks_any(&self, kept_back: &[KeptBack]) -> bool {
-        kept_back.iter().filter(|kept| kept.why.code == Code::Canary).any(|kept| {
+    pub(super) fn has_unsaved_versions(&self, kept_back: &[KeptBack]) -> bool {
+        kept_back.iter().filter(|kept| kept.why.code == KeepBackCode::Canary).any(|kept| {
             let name = format!("{}:{}", kept.name, kept.arch);
-            let is_saved =
-                |version: &String| self.saved().any(|p| key(p) == name && p.to == *version);
-            self.ripe.later.get(&name).is_some_and(|soaking| !soaking.keys().all(is_saved))
+            let is_saved = |version: &String| {
+                self.saved_packages().any(|p| qualified_name(p) == name && p.to == *version)
+            };
+            self.verified
+                .soaking_until
+                .get(&name)
+                .is_some_and(|soaking| !soaking.keys().all(is_saved))
         })
     }
 
@@ -116,17 +133,18 @@ impl<'a> Store<'a> {
         let saved = async {
             let mut packages = future?.map(|plan| plan.packages).unwrap_or_default();
             packages.retain(|package| {
-                self.is_soaking(package) && self.saved().all(|saved| saved.sha256 != package.sha256)
+                self.is_soaking(package)
+                    && self.saved_packages().all(|saved| saved.sha256 != package.sha256)
             });
             let Some(plan) = Plan::new(packages) else { return Ok(()) };
-            let batch = Repository::soaking(self.layout, &plan);
-            durable::folder(&self.layout.soaking())?;
-            durable::fresh_folder(batch.dir())?;
-            download(self.layout, &batch).await?;
-            repository::verify(&batch).await?;
-            repository::build(self.layout, &batch).await?;
+            let batch = LocalRepository::for_soaking_batch(self.layout, &plan);
+            durable::create_dir(&self.layout.soaking_packages_dir())?;
+            durable::recreate_dir(batch.dir())?;
+            download_packages(self.layout, &batch).await?;
+            repository::verify_debs(&batch).await?;
+            repository::build_index(self.layout, &batch).await?;
             batch.sync()?;
-            let manifest = Batch { schema: SCHEMA, origins: self.origins.clone(), plan };
+            let manifest = BatchManifest { schema: SCHEMA, origins: self.origins.clone(), plan };
             Ok::<(), AptError>(state_file::write(&batch.dir().join(MANIFEST), &manifest)?)
         };
         if let Err(error) = saved.await {
@@ -134,19 +152,25 @@ impl<'a> Store<'a> {
         }
     }
 
-    fn saved(&self) -> impl Iterator<Item = &PackageChange> {
+    fn saved_packages(&self) -> impl Iterator<Item = &PackageChange> {
         self.batches.iter().flat_map(|batch| &batch.packages)
     }
 
-    fn is_ripe(&self, package: &PackageChange) -> bool {
-        self.ripe.allowed.get(&key(package)).is_some_and(|all| all.contains(&package.to))
+    fn has_finished_soaking(&self, package: &PackageChange) -> bool {
+        self.verified
+            .allowed
+            .get(&qualified_name(package))
+            .is_some_and(|all| all.contains(&package.to))
     }
 
     fn is_soaking(&self, package: &PackageChange) -> bool {
-        self.ripe.later.get(&key(package)).is_some_and(|all| all.contains_key(&package.to))
+        self.verified
+            .soaking_until
+            .get(&qualified_name(package))
+            .is_some_and(|all| all.contains_key(&package.to))
     }
 }
 
-fn key(package: &PackageChange) -> String {
+fn qualified_name(package: &PackageChange) -> String {
     format!("{}:{}", package.name, package.arch)
 }

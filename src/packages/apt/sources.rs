@@ -3,22 +3,22 @@
 
 use std::{fs, io};
 
-use lockkeeper_host::{command::Finished, layout::Layout};
+use lockkeeper_host::{command::CommandOutput, layout::Layout};
 
 use super::{AptError, durable, program};
 
 /// At most this many sources are named in an error; the rest are counted.
-const NAMED: usize = 3;
+const MAX_NAMED_SOURCES: usize = 3;
 
 /// Adds sources.list lines to a private copy of the system's sources, replacing the lines of the
 /// previous call.
-pub async fn bring(layout: &Layout, archives: &[String]) -> Result<(), AptError> {
-    let ours = layout.sources();
-    durable::remove(&ours)?;
+pub async fn set_extra_sources(layout: &Layout, archives: &[String]) -> Result<(), AptError> {
+    let private_copy = layout.sources_list_path();
+    durable::remove(&private_copy)?;
     if archives.is_empty() {
         return Ok(());
     }
-    let [file] = program::configured(layout, ["Dir::Etc::SourceList/f"]).await?;
+    let [file] = program::query_config_paths(layout, ["Dir::Etc::SourceList/f"]).await?;
     let mut text = match fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read.map_err(AptError::io("read", file))?,
@@ -28,30 +28,35 @@ pub async fn bring(layout: &Layout, archives: &[String]) -> Result<(), AptError>
         text.push_str(archive);
     }
     text.push('\n');
-    durable::folder(layout.state())?;
+    durable::create_dir(layout.state_dir())?;
     // A source's URL may contain a password. apt reads the file as root, and only its download
     // helpers drop privileges.
-    durable::write_secret(&ours, &text)
+    durable::write_secret(&private_copy, &text)
 }
 
 /// Summarizes apt's errors in one line that names each failing source once, with apt's reason.
 #[must_use]
-pub fn complaint(stderr: &str) -> String {
-    let mut said: Vec<String> = Vec::new();
+pub fn summarize_apt_errors(stderr: &str) -> String {
+    let mut errors: Vec<String> = Vec::new();
     for line in stderr.lines().filter_map(|line| line.strip_prefix("E: ")) {
-        let text = error(line, stderr);
-        if !said.contains(&text) {
-            said.push(text);
+        let text = shorten_error(line, stderr);
+        if !errors.contains(&text) {
+            errors.push(text);
         }
     }
     // Prefer specific errors: general ones such as "Some index files failed" add no information.
-    let specific: Vec<&String> = said.iter().filter(|text| !is_general(text)).collect();
-    let said = if specific.is_empty() { said.iter().collect() } else { specific };
-    if said.is_empty() {
+    let specific: Vec<&String> = errors.iter().filter(|text| !is_generic_error(text)).collect();
+    let errors = if specific.is_empty() { errors.iter().collect() } else { specific };
+    if errors.is_empty() {
         return "apt gave no reason".to_owned();
     }
-    let named = said.iter().take(NAMED).map(|text| text.as_str()).collect::<Vec<_>>().join("; ");
-    match said.len().saturating_sub(NAMED) {
+    let named = errors
+        .iter()
+        .take(MAX_NAMED_SOURCES)
+        .map(|text| text.as_str())
+        .collect::<Vec<_>>()
+        .join("; ");
+    match errors.len().saturating_sub(MAX_NAMED_SOURCES) {
         0 => named,
         more => format!("{named}; and {more} more"),
     }
@@ -60,55 +65,55 @@ pub fn complaint(stderr: &str) -> String {
 /// Explains why apt cannot resolve an upgrade, with the unmet dependencies or with a command that
 /// removes the damaged package.
 #[must_use]
-pub fn blocked(done: &Finished) -> String {
-    let said = complaint(done.said());
+pub fn explain_resolver_failure(done: &CommandOutput) -> String {
+    let summary = summarize_apt_errors(done.error_output());
     // apt prints unmet dependencies as ` old-app : Depends: libssl1.0.0 but it is not installable`.
     let unmet = done.stdout.lines().filter(|line| line.starts_with(' ') && line.contains(" : "));
     let unmet: Vec<String> = unmet
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ").replace(" : ", ": "))
-        .take(NAMED)
+        .take(MAX_NAMED_SOURCES)
         .collect();
     if !unmet.is_empty() {
-        return format!("{}: {said}", unmet.join("; "));
+        return format!("{}: {summary}", unmet.join("; "));
     }
-    let gone =
-        said.strip_prefix("The package ").and_then(|rest| rest.split_once(" needs to be rein"));
-    match gone {
+    let damaged =
+        summary.strip_prefix("The package ").and_then(|rest| rest.split_once(" needs to be rein"));
+    match damaged {
         Some((name, _)) => {
-            format!("{said} `dpkg --purge --force-remove-reinstreq {name}` removes it")
+            format!("{summary} `dpkg --purge --force-remove-reinstreq {name}` removes it")
         }
-        None => said,
+        None => summary,
     }
 }
 
-fn is_general(text: &str) -> bool {
+fn is_generic_error(text: &str) -> bool {
     text.starts_with("Some index files failed") || text == "The list of sources could not be read."
 }
 
 /// Shortens one of apt's `E:` lines to `source: reason` if it is about a source.
-fn error(line: &str, all: &str) -> String {
+fn shorten_error(line: &str, stderr: &str) -> String {
     if let Some(rest) = line.strip_prefix("Failed to fetch ") {
         let (uri, reason) = rest.split_once("  ").unwrap_or((rest, "cannot be fetched"));
         let reason = reason.split(" [IP: ").next().unwrap_or(reason);
-        return format!("{}: {}", site(uri), reason.trim().trim_end_matches(':'));
+        return format!("{}: {}", strip_release_file(uri), reason.trim().trim_end_matches(':'));
     }
     if let Some((source, rest)) =
         line.strip_prefix("The repository '").and_then(|r| r.split_once('\''))
     {
-        let reason = bad_signature(all, source).unwrap_or_else(|| {
+        let reason = find_signature_error(stderr, source).unwrap_or_else(|| {
             rest.trim_start_matches(" is ").trim().trim_end_matches('.').to_owned()
         });
-        return format!("{}: {reason}", site(source));
+        return format!("{}: {reason}", strip_release_file(source));
     }
     line.trim().to_owned()
 }
 
 /// Extracts the reason from apt's `W: GPG error: SOURCE: reason` (in apt 3, `W: OpenPGP signature
 /// verification failed:`).
-fn bad_signature(all: &str, source: &str) -> Option<String> {
-    let about = format!("{source}: ");
-    all.lines().filter(|line| line.starts_with("W: ")).find_map(|line| {
-        let (_, reason) = line.split_once(&about)?;
+fn find_signature_error(stderr: &str, source: &str) -> Option<String> {
+    let prefix = format!("{source}: ");
+    stderr.lines().filter(|line| line.starts_with("W: ")).find_map(|line| {
+        let (_, reason) = line.split_once(&prefix)?;
         // apt 3 prints how it called its signature helper before the actual error.
         let reason = reason.rsplit("error message is: ").next().unwrap_or(reason);
         Some(reason.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -117,7 +122,7 @@ fn bad_signature(all: &str, source: &str) -> Option<String> {
 
 /// Strips the Release file's name from a source such as `http://h/x ./ InRelease` or
 /// `http://h/x/./InRelease`.
-fn site(source: &str) -> &str {
+fn strip_release_file(source: &str) -> &str {
     ["InRelease", "Release"]
         .iter()
         .find_map(|name| source.strip_suffix(name))
@@ -133,12 +138,16 @@ mod tests {
 
     macro_rules! update {
         ($name:literal) => {
-            complaint(include_str!(concat!("../../../tests/fixtures/apt/", $name, ".txt")))
+            summarize_apt_errors(include_str!(concat!(
+                "../../../tests/fixtures/apt/",
+                $name,
+                ".txt"
+            )))
         };
     }
 
     #[test]
-    fn each_way_to_fail_names_source_and_reason_on_debian_12() {
+    fn each_refresh_failure_names_source_and_reason_on_debian_12() {
         let source = "http://deb.example.com";
         for (found, reason) in [
             (
@@ -183,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn each_way_to_fail_names_source_and_reason_on_debian_13() {
+    fn each_refresh_failure_names_source_and_reason_on_debian_13() {
         let source = "http://deb.example.com";
         for (found, reason) in [
             (
@@ -209,13 +218,13 @@ mod tests {
     }
 
     #[test]
-    fn many_sources_are_counted_and_silence_is_said() {
+    fn summary_truncates_many_errors_and_reports_empty_output() {
         let lines: Vec<_> =
             (1..=5).map(|i| format!("E: Failed to fetch http://h{i}/x  gone")).collect();
         let expected = "http://h1/x: gone; http://h2/x: gone; http://h3/x: gone; and 2 more";
-        assert_eq!(complaint(&lines.join("\n")), expected);
-        assert_eq!(complaint(""), "apt gave no reason");
+        assert_eq!(summarize_apt_errors(&lines.join("\n")), expected);
+        assert_eq!(summarize_apt_errors(""), "apt gave no reason");
         let general = "E: Some index files failed to download.";
-        assert_eq!(complaint(general), "Some index files failed to download.");
+        assert_eq!(summarize_apt_errors(general), "Some index files failed to download.");
     }
 }

@@ -8,105 +8,111 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::{
-    choice::{Code, Objection},
+    choice::{KeepBackCode, KeepBackReason},
     plan::{PackageChange, Plan},
 };
 use lockkeeper_host::{layout::Layout, mounts::mount_point};
 
 use super::{
     AptError, apt_get, control, installed,
-    old_kernels::{self, is_kernel},
-    plans, simulation, way_back,
+    old_kernels::{self, is_kernel_image},
+    plans, saved_packages, simulation,
 };
 use crate::{
-    error::and,
-    file_system::{self, Need},
-    lack::{Lack, Scarce},
+    error::format_remedies,
+    file_system::{self, SpaceRequirement},
+    shortage::{DiskResource, SpaceShortage},
 };
 
 /// The assumed average file size, to estimate how many files a new package has. It is chosen for
 /// kernel headers, which have more files than any other package.
-const BYTES_A_FILE: u64 = 4 << 10;
+const ESTIMATED_BYTES_PER_FILE: u64 = 4 << 10;
 /// The number of files that a kernel has in /boot: the image, the initramfs, the configuration and
 /// the symbol map.
-const FILES_OF_KERNEL: u64 = 4;
+const BOOT_FILES_PER_KERNEL: u64 = 4;
 /// The number of inodes reserved for a stage's package lists, index and JSON documents.
-const FILES_OF_STAGE: u64 = 40;
+const STAGE_METADATA_FILES: u64 = 40;
 
 /// The disk space and inodes that one package of a plan needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Size {
+struct PackageFootprint {
     /// The size of the .deb, plus that of the saved previous version if a rollback is required.
-    archives: u64,
+    archive_bytes: u64,
     /// The installed size of the new version.
-    new: u64,
+    new_bytes: u64,
     /// The installed size of the version that is replaced.
-    old: u64,
+    old_bytes: u64,
     /// The estimated number of files in the package.
     files: u64,
     /// Whether no version of the package is installed yet.
     is_new: bool,
     /// Whether the package contains a kernel image.
-    kernel: bool,
+    is_kernel: bool,
     /// Whether installing the package regenerates the initramfs.
-    ramdisk: bool,
+    rebuilds_initramfs: bool,
 }
 
 /// The disk space and inodes that a set of packages needs in total.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Load {
-    archives: u64,
+struct TotalFootprint {
+    archive_bytes: u64,
     count: u64,
     /// The total growth in bytes of the packages that grow. Packages that shrink do not reduce it.
     growth: u64,
     /// The installed size of the largest new version, which dpkg unpacks next to the old one.
     largest: u64,
     /// The total installed size of all new versions.
-    whole: u64,
+    total_new_bytes: u64,
     /// The number of files in newly installed packages.
     files: u64,
     /// The highest file count of any upgraded package, because dpkg unpacks its files next to the
     /// old ones.
-    most_files: u64,
+    max_upgraded_files: u64,
     kernels: u64,
-    ramdisk: bool,
+    rebuilds_initramfs: bool,
 }
 
-impl Load {
-    fn with(self, size: &Size) -> Self {
+impl TotalFootprint {
+    fn with_package(self, size: &PackageFootprint) -> Self {
         Self {
-            archives: self.archives.saturating_add(size.archives),
+            archive_bytes: self.archive_bytes.saturating_add(size.archive_bytes),
             count: self.count + 1,
-            growth: self.growth.saturating_add(size.new.saturating_sub(size.old)),
-            largest: self.largest.max(size.new),
-            whole: self.whole.saturating_add(size.new),
+            growth: self.growth.saturating_add(size.new_bytes.saturating_sub(size.old_bytes)),
+            largest: self.largest.max(size.new_bytes),
+            total_new_bytes: self.total_new_bytes.saturating_add(size.new_bytes),
             files: self.files + if size.is_new { size.files } else { 0 },
-            most_files: self.most_files.max(if size.is_new { 0 } else { size.files }),
-            kernels: self.kernels + u64::from(size.kernel),
-            ramdisk: self.ramdisk || size.ramdisk,
+            max_upgraded_files: self.max_upgraded_files.max(if size.is_new {
+                0
+            } else {
+                size.files
+            }),
+            kernels: self.kernels + u64::from(size.is_kernel),
+            rebuilds_initramfs: self.rebuilds_initramfs || size.rebuilds_initramfs,
         }
     }
 
-    fn of<'a>(sizes: impl IntoIterator<Item = &'a Size>) -> Self {
-        sizes.into_iter().fold(Self::default(), Self::with)
+    fn from_packages<'a>(sizes: impl IntoIterator<Item = &'a PackageFootprint>) -> Self {
+        sizes.into_iter().fold(Self::default(), Self::with_package)
     }
 
     /// Returns how many bytes the packages need in /boot.
-    fn in_boot(&self, boot: Boot) -> u64 {
-        let ramdisk = if self.ramdisk { boot.ramdisk } else { 0 };
+    fn boot_bytes(&self, boot: BootUsage) -> u64 {
+        let ramdisk = if self.rebuilds_initramfs { boot.initramfs } else { 0 };
         self.kernels.saturating_mul(boot.kernel).saturating_add(ramdisk)
     }
 
-    fn needs(&self, layout: &Layout, boot: Boot) -> Vec<Need> {
+    fn space_requirements(&self, layout: &Layout, boot: BootUsage) -> Vec<SpaceRequirement> {
         let system = self.growth.saturating_add(self.largest);
-        let stage = if self.count == 0 { 0 } else { FILES_OF_STAGE + 2 * self.count };
+        let stage = if self.count == 0 { 0 } else { STAGE_METADATA_FILES + 2 * self.count };
         vec![
-            Need::new(layout.plans(), self.archives).with_files(stage),
-            Need::new(layout.at("usr"), system).with_files(self.files + self.most_files),
-            Need::new(layout.at("boot"), self.in_boot(boot))
-                .with_files(self.kernels * FILES_OF_KERNEL + u64::from(self.ramdisk)),
+            SpaceRequirement::new(layout.plans_dir(), self.archive_bytes).with_files(stage),
+            SpaceRequirement::new(layout.system_path("usr"), system)
+                .with_files(self.files + self.max_upgraded_files),
+            SpaceRequirement::new(layout.system_path("boot"), self.boot_bytes(boot)).with_files(
+                self.kernels * BOOT_FILES_PER_KERNEL + u64::from(self.rebuilds_initramfs),
+            ),
         ]
     }
 }
@@ -114,131 +120,171 @@ impl Load {
 /// Fails if a plan would fill a file system. It counts the downloads in the state directory, the
 /// growth of the system and new kernels in /boot, each with a safety margin, plus `rollback_bytes`
 /// for the saved packages.
-pub async fn check(layout: &Layout, plan: &Plan, earlier: u64) -> Result<(), AptError> {
-    match lack(layout, plan, earlier).await? {
+pub async fn ensure_space(
+    layout: &Layout,
+    plan: &Plan,
+    rollback_bytes: u64,
+) -> Result<(), AptError> {
+    match find_shortage(layout, plan, rollback_bytes).await? {
         None => Ok(()),
-        Some(lack) => refuse(layout, lack).await,
+        Some(shortage) => fail_with_remedies(layout, shortage).await,
     }
 }
 
 /// Returns the shortage of the file system that is too small for a plan, if there is one.
-pub async fn lack(layout: &Layout, plan: &Plan, earlier: u64) -> Result<Option<Lack>, AptError> {
-    let sizes = sizes(layout, plan).await?;
-    let mut needs = Load::of(&sizes).needs(layout, Boot::of(layout));
-    needs.push(Need::new(layout.plans(), earlier));
-    file_system::lack(needs)
+pub async fn find_shortage(
+    layout: &Layout,
+    plan: &Plan,
+    rollback_bytes: u64,
+) -> Result<Option<SpaceShortage>, AptError> {
+    let sizes = estimate_footprints(layout, plan).await?;
+    let mut needs = TotalFootprint::from_packages(&sizes)
+        .space_requirements(layout, BootUsage::measure(layout));
+    needs.push(SpaceRequirement::new(layout.plans_dir(), rollback_bytes));
+    file_system::find_shortage(needs)
 }
 
 /// Fails if the new versions do not fit in addition to the files that they replace, which a file
 /// system snapshot keeps.
-pub(crate) async fn check_beside(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
-    let load = Load::of(&sizes(layout, plan).await?);
-    let bytes = load.whole.saturating_add(load.in_boot(Boot::of(layout)));
-    let lack = || file_system::lack(vec![Need::new(layout.at("usr"), bytes)]);
-    make_room(layout, lack()?.as_ref())?;
-    match lack()? {
+pub(crate) async fn ensure_space_with_snapshot(
+    layout: &Layout,
+    plan: &Plan,
+) -> Result<(), AptError> {
+    let load = TotalFootprint::from_packages(&estimate_footprints(layout, plan).await?);
+    let bytes = load.total_new_bytes.saturating_add(load.boot_bytes(BootUsage::measure(layout)));
+    let measure_shortage = || {
+        file_system::find_shortage(vec![SpaceRequirement::new(layout.system_path("usr"), bytes)])
+    };
+    free_rollback_space(layout, measure_shortage()?.as_ref())?;
+    match measure_shortage()? {
         None => Ok(()),
-        Some(lack) => refuse(layout, lack).await,
+        Some(shortage) => fail_with_remedies(layout, shortage).await,
     }
 }
 
 /// Deletes the data kept for rolling back the last update, if it is on the file system that is too
 /// small.
-pub(crate) fn make_room(layout: &Layout, lack: Option<&Lack>) -> Result<(), AptError> {
-    if lack.is_some_and(|lack| lack.mount == mount_point(&layout.plans())) {
-        plans::discard_kept(layout, "the next update needs the space")?;
+pub(crate) fn free_rollback_space(
+    layout: &Layout,
+    shortage: Option<&SpaceShortage>,
+) -> Result<(), AptError> {
+    if shortage.is_some_and(|lack| lack.mount == mount_point(&layout.plans_dir())) {
+        plans::discard_kept_rollback(layout, "the next update needs the space")?;
     }
     Ok(())
 }
 
-async fn refuse(layout: &Layout, lack: Lack) -> Result<(), AptError> {
-    let remedies = remedies(layout, &lack).await;
-    Err(AptError::Space { lack, remedies })
+async fn fail_with_remedies(layout: &Layout, shortage: SpaceShortage) -> Result<(), AptError> {
+    let remedies = suggest_remedies(layout, &shortage).await;
+    Err(AptError::Space { shortage, remedies })
 }
 
 /// Returns the message that a plan's previous versions are not saved for lack of disk space.
-pub(crate) async fn no_room_for_way_back(layout: &Layout, lack: &Lack) -> String {
-    let remedies = and(&remedies(layout, lack).await);
-    format!("{} has no room for it{remedies}", lack.mount.display())
+pub(crate) async fn describe_rollback_shortage(
+    layout: &Layout,
+    shortage: &SpaceShortage,
+) -> String {
+    let remedies = format_remedies(&suggest_remedies(layout, shortage).await);
+    format!("{} has no room for it{remedies}", shortage.mount.display())
 }
 
 /// Selects the packages of a plan that do not fit on disk, each with the reason. At most
 /// `max_dropped` are returned, because dropping one may also drop its dependents. Security updates
 /// get space first, then small packages before large ones. If plans without a rollback are refused,
 /// the rollback must fit too.
-pub(super) async fn too_much(
+pub(super) async fn select_packages_to_drop(
     layout: &Layout,
     plan: &Plan,
-    without_rollback: WithoutWayBack,
-    most: usize,
-) -> Result<Vec<(PackageChange, Objection)>, AptError> {
-    let mut sizes = sizes(layout, plan).await?;
-    if without_rollback == WithoutWayBack::Refuse {
-        let have = installed::query(layout).await?;
+    without_rollback: NoRollbackPolicy,
+    max_dropped: usize,
+) -> Result<Vec<(PackageChange, KeepBackReason)>, AptError> {
+    let mut sizes = estimate_footprints(layout, plan).await?;
+    if without_rollback == NoRollbackPolicy::Refuse {
+        let installed = installed::query_packages(layout).await?;
         for (size, package) in sizes.iter_mut().zip(&plan.packages) {
-            size.archives = size.archives.saturating_add(way_back::bytes_of(&have, package));
+            size.archive_bytes = size
+                .archive_bytes
+                .saturating_add(saved_packages::estimate_package_bytes(&installed, package));
         }
     }
-    let boot = Boot::of(layout);
-    let staged = staged(layout)?;
-    let lack = |load: Load| file_system::lack_beside(load.needs(layout, boot), &staged);
-    if lack(Load::of(&sizes))?.is_none() {
+    let boot = BootUsage::measure(layout);
+    let reclaimable = reclaimable_space(layout)?;
+    let shortage_for = |load: TotalFootprint| {
+        file_system::find_shortage_after_freeing(
+            load.space_requirements(layout, boot),
+            &reclaimable,
+        )
+    };
+    if shortage_for(TotalFootprint::from_packages(&sizes))?.is_none() {
         return Ok(Vec::new());
     }
     let mut wanted: Vec<_> = plan.packages.iter().zip(&sizes).collect();
     let is_security = |package: &PackageChange| package.origin.to_lowercase().contains("security");
     wanted.sort_by_key(|(package, size)| {
-        (!is_security(package), size.archives.saturating_add(size.new))
+        (!is_security(package), size.archive_bytes.saturating_add(size.new_bytes))
     });
-    let (mut load, mut out) = (Load::default(), Vec::new());
-    let mut known: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
+    let (mut load, mut dropped) = (TotalFootprint::default(), Vec::new());
+    let mut remedies_by_mount: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
     for (package, size) in wanted {
-        let more = load.with(size);
-        match lack(more)? {
+        let more = load.with_package(size);
+        match shortage_for(more)? {
             None => load = more,
-            Some(lack) if out.len() < most => {
-                if !known.contains_key(&lack.mount) {
-                    known.insert(lack.mount.clone(), remedies(layout, &lack).await);
+            Some(shortage) if dropped.len() < max_dropped => {
+                if !remedies_by_mount.contains_key(&shortage.mount) {
+                    remedies_by_mount
+                        .insert(shortage.mount.clone(), suggest_remedies(layout, &shortage).await);
                 }
-                let remedies = known.get(&lack.mount).map_or(&[][..], Vec::as_slice);
-                let why = objection(layout, &lack, Load::default().with(size), boot, remedies);
-                out.push((package.clone(), why));
+                let remedies =
+                    remedies_by_mount.get(&shortage.mount).map_or(&[][..], Vec::as_slice);
+                let why = space_rejection(
+                    layout,
+                    &shortage,
+                    TotalFootprint::default().with_package(size),
+                    boot,
+                    remedies,
+                );
+                dropped.push((package.clone(), why));
             }
             Some(_) => {}
         }
     }
-    Ok(out)
+    Ok(dropped)
 }
 
 /// Returns the reason for dropping a package that does not fit. The text omits figures such as the
 /// free space, which change from one update check to the next.
-fn objection(
+fn space_rejection(
     layout: &Layout,
-    lack: &Lack,
-    alone: Load,
-    boot: Boot,
+    shortage: &SpaceShortage,
+    package: TotalFootprint,
+    boot: BootUsage,
     remedies: &[String],
-) -> Objection {
-    let on_it = |need: &Need| mount_point(need.path()) == lack.mount;
-    let needs = alone.needs(layout, boot).into_iter().filter(on_it);
+) -> KeepBackReason {
+    let is_on_mount = |need: &SpaceRequirement| mount_point(need.path()) == shortage.mount;
+    let needs = package.space_requirements(layout, boot).into_iter().filter(is_on_mount);
     let (bytes, files) =
         needs.fold((0, 0), |(bytes, files), need| (bytes + need.bytes(), files + need.files()));
-    let much = match lack.of {
-        Scarce::Bytes => format!("{} MB", bytes.div_ceil(1_000_000)),
-        Scarce::Inodes => format!("{files} inodes"),
+    let amount = match shortage.resource {
+        DiskResource::Bytes => format!("{} MB", bytes.div_ceil(1_000_000)),
+        DiskResource::Inodes => format!("{files} inodes"),
     };
-    let (mount, remedies) = (lack.mount.display(), and(remedies));
-    Objection::new(Code::Space, format!("{mount} has no room for it: it takes {much}{remedies}"))
+    let (mount, remedies) = (shortage.mount.display(), format_remedies(remedies));
+    KeepBackReason::new(
+        KeepBackCode::Space,
+        format!("{mount} has no room for it: it takes {amount}{remedies}"),
+    )
 }
 
 /// Returns the space that a new stage may free by deleting older stages and the last update's
 /// rollback data.
-fn staged(layout: &Layout) -> Result<Need, AptError> {
-    let mut taken = Need::new(layout.plans(), 0);
-    for id in plans::all(layout)? {
-        if !plans::is_needed(layout, &id) {
-            let replaced = file_system::taken_by(&layout.plan(&id).join(plans::REPLACED));
-            taken = taken.and(&file_system::taken_by(&layout.plan(&id)).without(&replaced));
+fn reclaimable_space(layout: &Layout) -> Result<SpaceRequirement, AptError> {
+    let mut taken = SpaceRequirement::new(layout.plans_dir(), 0);
+    for id in plans::list_package_plans(layout)? {
+        if !plans::is_in_use(layout, &id) {
+            let replaced =
+                file_system::reclaimable_space(&layout.plan_dir(&id).join(plans::REPLACED));
+            taken =
+                taken.plus(&file_system::reclaimable_space(&layout.plan_dir(&id)).minus(&replaced));
         }
     }
     Ok(taken)
@@ -246,16 +292,16 @@ fn staged(layout: &Layout) -> Result<Need, AptError> {
 
 /// Suggests commands with which an administrator can free space on the file system that is too
 /// small.
-async fn remedies(layout: &Layout, lack: &Lack) -> Vec<String> {
+async fn suggest_remedies(layout: &Layout, shortage: &SpaceShortage) -> Vec<String> {
     let mut remedies = Vec::new();
-    let old_kernels = old_kernels(layout, &lack.mount).await;
+    let old_kernels = autoremovable_kernels(layout, &shortage.mount).await;
     if !old_kernels.is_empty() {
         remedies.push(format!("`apt-get autoremove` would remove {}", old_kernels.join(", ")));
     }
-    let cache = layout.at("var/cache/apt/archives");
-    if lack.of == Scarce::Bytes
-        && mount_point(&cache) == lack.mount
-        && file_system::taken_by(&cache).bytes() >= lack.short()
+    let cache = layout.system_path("var/cache/apt/archives");
+    if shortage.resource == DiskResource::Bytes
+        && mount_point(&cache) == shortage.mount
+        && file_system::reclaimable_space(&cache).bytes() >= shortage.deficit()
     {
         remedies.push("`apt-get clean` would make room".to_owned());
     }
@@ -264,26 +310,30 @@ async fn remedies(layout: &Layout, lack: &Lack) -> Vec<String> {
 
 /// Returns the kernels that `apt-get autoremove` would remove, if /boot is on the file system at
 /// `mount`. apt spares the running kernel and the previous one.
-async fn old_kernels(layout: &Layout, mount: &Path) -> Vec<String> {
-    if mount_point(&layout.at("boot")) != mount {
+async fn autoremovable_kernels(layout: &Layout, mount: &Path) -> Vec<String> {
+    if mount_point(&layout.system_path("boot")) != mount {
         return Vec::new();
     }
-    let ask = old_kernels::unneeded(layout).finish().await;
+    let result = old_kernels::autoremove_simulation(layout).run_unchecked().await;
     // The list is only a hint for the administrator, so ignore apt's failures.
-    let found = ask.ok().and_then(|done| simulation::parse(&done.stdout).ok()).unwrap_or_default();
-    found.removes.into_iter().filter(|name| is_kernel(name)).collect()
+    let found =
+        result.ok().and_then(|done| simulation::parse(&done.stdout).ok()).unwrap_or_default();
+    found.removes.into_iter().filter(|name| is_kernel_image(name)).collect()
 }
 
 /// Estimates the footprint of each package of a plan from the package lists and dpkg's database.
-async fn sizes(layout: &Layout, plan: &Plan) -> Result<Vec<Size>, AptError> {
+async fn estimate_footprints(
+    layout: &Layout,
+    plan: &Plan,
+) -> Result<Vec<PackageFootprint>, AptError> {
     let exact = plan.packages.iter().map(super::installed::exact_name);
-    let show = apt_get::with_our_lists(layout, "apt-cache").args(["-q", "show"]).args(exact);
-    let done = show.finish().await?;
+    let show = apt_get::with_private_lists(layout, "apt-cache").args(["-q", "show"]).args(exact);
+    let done = show.run_unchecked().await?;
     if !done.status.success() {
-        let said = super::sources::complaint(done.said());
-        return Err(AptError::Said { doing: "looking up the plan's packages", said });
+        let message = super::sources::summarize_apt_errors(done.error_output());
+        return Err(AptError::Failed { operation: "looking up the plan's packages", message });
     }
-    let installed = installed::query(layout).await?;
+    let installed = installed::query_packages(layout).await?;
     let stanzas = control::stanzas(&done.stdout);
     let bytes: BTreeMap<_, _> = stanzas
         .filter_map(|stanza| Some((control::identity(stanza)?, control::installed_bytes(stanza))))
@@ -291,18 +341,19 @@ async fn sizes(layout: &Layout, plan: &Plan) -> Result<Vec<Size>, AptError> {
     let size = |wanted: &PackageChange| {
         let identity = (wanted.name.as_str(), wanted.arch.as_str(), wanted.to.as_str());
         let new = bytes.get(&identity).copied().unwrap_or(0);
-        let have = installed::find(&installed, wanted).filter(|have| !have.is_gone());
-        let info = |kind| installed::info(layout, &wanted.name, &wanted.arch, kind);
-        let list = have.and_then(|_| info("list"));
+        let current =
+            installed::find_package(&installed, wanted).filter(|current| !current.is_absent());
+        let info = |kind| installed::read_info_file(layout, &wanted.name, &wanted.arch, kind);
+        let list = current.and_then(|_| info("list"));
         let files = list.map(|list| list.lines().count() as u64);
-        Size {
-            archives: wanted.size,
-            new,
-            old: have.map_or(0, |have| have.bytes),
-            files: files.unwrap_or(new / BYTES_A_FILE),
-            is_new: have.is_none(),
-            kernel: is_kernel(&wanted.name),
-            ramdisk: ["postinst", "triggers"]
+        PackageFootprint {
+            archive_bytes: wanted.size,
+            new_bytes: new,
+            old_bytes: current.map_or(0, |current| current.bytes),
+            files: files.unwrap_or(new / ESTIMATED_BYTES_PER_FILE),
+            is_new: current.is_none(),
+            is_kernel: is_kernel_image(&wanted.name),
+            rebuilds_initramfs: ["postinst", "triggers"]
                 .iter()
                 .any(|kind| info(kind).is_some_and(|text| text.contains("update-initramfs"))),
         }
@@ -312,16 +363,16 @@ async fn sizes(layout: &Layout, plan: &Plan) -> Result<Vec<Size>, AptError> {
 
 /// The space that the largest installed kernel takes in /boot, as an estimate for the next kernel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Boot {
+struct BootUsage {
     /// The size of all files of one kernel, including its initramfs.
     kernel: u64,
     /// The size of the largest initramfs. Its replacement is written before the old one is deleted.
-    ramdisk: u64,
+    initramfs: u64,
 }
 
-impl Boot {
-    fn of(layout: &Layout) -> Self {
-        let entries = fs::read_dir(layout.at("boot")).into_iter().flatten().flatten();
+impl BootUsage {
+    fn measure(layout: &Layout) -> Self {
+        let entries = fs::read_dir(layout.system_path("boot")).into_iter().flatten().flatten();
         let files: Vec<(String, u64)> = entries
             .filter_map(|entry| {
                 let meta = entry.metadata().ok().filter(fs::Metadata::is_file)?;
@@ -334,7 +385,7 @@ impl Boot {
             boot.kernel = boot.kernel.max(own.map(|(_, size)| size).sum());
         }
         let ramdisks = files.iter().filter(|(name, _)| name.starts_with("initrd.img-"));
-        boot.ramdisk = ramdisks.map(|(_, size)| *size).max().unwrap_or(0);
+        boot.initramfs = ramdisks.map(|(_, size)| *size).max().unwrap_or(0);
         boot
     }
 }
@@ -345,13 +396,17 @@ mod tests {
 
     #[test]
     fn a_shrinking_package_does_not_make_room_and_the_largest_counts_twice() {
-        let size = |old, new| Size { new, old, ..Size::default() };
-        let load = Load::of(&[size(10, 30), size(100, 1), size(0, 5)]);
-        assert_eq!((load.growth, load.largest, load.whole), (25, 30, 36));
+        let size = |old, new| PackageFootprint {
+            new_bytes: new,
+            old_bytes: old,
+            ..PackageFootprint::default()
+        };
+        let load = TotalFootprint::from_packages(&[size(10, 30), size(100, 1), size(0, 5)]);
+        assert_eq!((load.growth, load.largest, load.total_new_bytes), (25, 30, 36));
     }
 
     #[test]
-    fn a_kernel_takes_all_that_is_named_after_it_and_a_new_ramdisk_lies_beside_the_old_one() {
+    fn boot_usage_counts_all_kernel_files_and_a_second_initramfs() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("boot")).unwrap();
         for (name, bytes) in [
@@ -365,18 +420,19 @@ mod tests {
             fs::write(dir.path().join("boot").join(name), vec![0; bytes]).unwrap();
         }
         let layout = Layout::rooted(dir.path(), dir.path(), dir.path());
-        let boot = Boot::of(&layout);
-        assert_eq!(boot, Boot { kernel: 65, ramdisk: 50 });
-        let kernel = Size { kernel: true, ..Size::default() };
-        let udev = Size { ramdisk: true, ..Size::default() };
-        let taken = |sizes: &[Size]| Load::of(sizes).in_boot(boot);
-        assert_eq!(taken(&[kernel, Size::default()]), 65);
+        let boot = BootUsage::measure(&layout);
+        assert_eq!(boot, BootUsage { kernel: 65, initramfs: 50 });
+        let kernel = PackageFootprint { is_kernel: true, ..PackageFootprint::default() };
+        let udev = PackageFootprint { rebuilds_initramfs: true, ..PackageFootprint::default() };
+        let taken =
+            |sizes: &[PackageFootprint]| TotalFootprint::from_packages(sizes).boot_bytes(boot);
+        assert_eq!(taken(&[kernel, PackageFootprint::default()]), 65);
         assert_eq!(taken(&[udev, udev]), 50);
         assert_eq!(taken(&[kernel, kernel, udev]), 180);
     }
 
     #[test]
-    fn only_packages_with_a_kernel_in_them_need_boot() {
+    fn only_packages_with_a_kernel_image_need_space_in_boot() {
         for (name, expected) in [
             ("linux-image-6.1.0-56-amd64", true),
             ("linux-image-unsigned-6.8.0-51-generic", true),
@@ -384,7 +440,7 @@ mod tests {
             ("linux-image-generic", false),
             ("linux-base", false),
         ] {
-            assert_eq!(is_kernel(name), expected, "{name}");
+            assert_eq!(is_kernel_image(name), expected, "{name}");
         }
     }
 }

@@ -6,52 +6,56 @@ use lockkeeper_host::layout::Layout;
 
 use super::{
     AptError,
-    download::download,
+    download::download_packages,
     installed, plans,
-    repository::{self, Repository},
-    simulation::{Difference, Downgrades, Simulation},
-    space, way_back,
+    repository::{self, LocalRepository},
+    saved_packages,
+    simulation::{Downgrades, Simulation, SimulationDifference},
+    space,
 };
 
 /// Returns whether a plan's staged packages and the packages saved for its rollback are intact.
-pub async fn is_good(layout: &Layout, plan: &Plan) -> bool {
-    repository::verify(&Repository::stage(layout, plan)).await.is_ok()
-        && way_back::is_secured(layout, plan).await
+pub async fn is_intact(layout: &Layout, plan: &Plan) -> bool {
+    repository::verify_debs(&LocalRepository::for_stage(layout, plan)).await.is_ok()
+        && saved_packages::are_saved_packages_valid(layout, plan).await
 }
 
 /// Downloads and verifies a plan's packages, and saves the previous versions for a rollback if they
 /// fit on disk too.
-pub async fn fill(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
-    let saved_bytes = way_back::bytes(layout, plan).await?;
-    if space::lack(layout, plan, saved_bytes).await?.is_some() {
+pub async fn stage_plan(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
+    let saved_bytes = saved_packages::estimate_rollback_bytes(layout, plan).await?;
+    if space::find_shortage(layout, plan, saved_bytes).await?.is_some() {
         // An older stage stays useful until the new one is complete, so delete it only when its
         // space is needed.
-        plans::prune(layout, &plan.id)?;
-        space::make_room(layout, space::lack(layout, plan, saved_bytes).await?.as_ref())?;
+        plans::prune_package_plans(layout, &plan.id)?;
+        space::free_rollback_space(
+            layout,
+            space::find_shortage(layout, plan, saved_bytes).await?.as_ref(),
+        )?;
     }
-    space::check(layout, plan, 0).await?;
-    let without = space::lack(layout, plan, saved_bytes).await?;
-    let stage = Repository::stage(layout, plan);
-    download(layout, &stage).await?;
-    repository::verify(&stage).await?;
-    prove(layout, plan).await?;
+    space::ensure_space(layout, plan, 0).await?;
+    let rollback_shortage = space::find_shortage(layout, plan, saved_bytes).await?;
+    let stage = LocalRepository::for_stage(layout, plan);
+    download_packages(layout, &stage).await?;
+    repository::verify_debs(&stage).await?;
+    verify_offline_install(layout, plan).await?;
     stage.sync()?;
-    match without {
-        Some(lack) => {
-            let why = space::no_room_for_way_back(layout, &lack).await;
-            way_back::leave_out(layout, plan, &why).await
+    match rollback_shortage {
+        Some(shortage) => {
+            let why = space::describe_rollback_shortage(layout, &shortage).await;
+            saved_packages::record_not_saved(layout, plan, &why).await
         }
-        None => way_back::save(layout, plan).await,
+        None => saved_packages::save_previous_versions(layout, plan).await,
     }
 }
 
 /// Checks with a simulation that apt installs exactly the plan from the stage alone, without
 /// network access.
-pub async fn prove(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
-    let stage = &Repository::stage(layout, plan);
-    repository::build(layout, stage).await?;
-    let simulation = repository::simulate(layout, stage).await?;
-    match difference(stage.packages(), stage.removes(), &simulation) {
+pub async fn verify_offline_install(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
+    let stage = &LocalRepository::for_stage(layout, plan);
+    repository::build_index(layout, stage).await?;
+    let simulation = repository::simulate_upgrade(layout, stage).await?;
+    match compare_simulation(stage.packages(), stage.removes(), &simulation) {
         None => Ok(()),
         Some(why) => Err(AptError::Differs { id: stage.id().clone(), why: why.to_string() }),
     }
@@ -60,15 +64,15 @@ pub async fn prove(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
 /// Compares a simulation with the expected changes and removals. Returns `None` if they match
 /// exactly.
 #[must_use]
-pub(crate) fn difference(
+pub(crate) fn compare_simulation(
     wanted: &[PackageChange],
     removes: &[Removal],
     simulation: &Simulation,
-) -> Option<Difference> {
+) -> Option<SimulationDifference> {
     let downgrades =
-        if repository::goes_back(wanted) { Downgrades::Wanted } else { Downgrades::Unwanted };
+        if repository::has_downgrade(wanted) { Downgrades::Wanted } else { Downgrades::Unwanted };
     let wanted = wanted.iter().map(installed::exact_name).collect();
-    let goes: Vec<(&str, &str)> =
-        removes.iter().map(|going| (going.name.as_str(), going.arch.as_str())).collect();
-    simulation.difference(&wanted, &goes, downgrades)
+    let removals: Vec<(&str, &str)> =
+        removes.iter().map(|removal| (removal.name.as_str(), removal.arch.as_str())).collect();
+    simulation.difference(&wanted, &removals, downgrades)
 }

@@ -8,29 +8,35 @@ use super::{AptError, control};
 
 /// Returns the content of dpkg's status file with all holds removed.
 pub(crate) fn without_holds(layout: &Layout) -> Result<String, AptError> {
-    Ok(with_want(&read(layout)?, |_| Some(("hold", "install"))))
+    Ok(change_selections(&read_status_file(layout)?, |_| Some(("hold", "install"))))
 }
 
 /// Returns the content of dpkg's status file with a hold on each package whose name and
 /// architecture `should_hold` accepts.
-pub fn holding(layout: &Layout, on: impl Fn(&str, &str) -> bool) -> Result<String, AptError> {
+pub fn with_holds(
+    layout: &Layout,
+    should_hold: impl Fn(&str, &str) -> bool,
+) -> Result<String, AptError> {
     let held = |stanza: &str| {
         let name = control::field(stanza, "Package")?;
         let arch = control::field(stanza, "Architecture")?;
-        on(name, arch).then_some(("install", "hold"))
+        should_hold(name, arch).then_some(("install", "hold"))
     };
-    Ok(with_want(&read(layout)?, held))
+    Ok(change_selections(&read_status_file(layout)?, held))
 }
 
-fn read(layout: &Layout) -> Result<String, AptError> {
-    let path = layout.at("var/lib/dpkg/status");
+fn read_status_file(layout: &Layout) -> Result<String, AptError> {
+    let path = layout.system_path("var/lib/dpkg/status");
     let status = fs::read(&path).map_err(AptError::io("read", &path))?;
     Ok(String::from_utf8_lossy(&status).into_owned())
 }
 
 /// Changes the selection state, which is the first word of `Status`, in each stanza for which
 /// `change` returns the current and the new state.
-fn with_want<'a>(status: &str, change: impl Fn(&str) -> Option<(&'a str, &'a str)>) -> String {
+fn change_selections<'a>(
+    status: &str,
+    change: impl Fn(&str) -> Option<(&'a str, &'a str)>,
+) -> String {
     let stanzas = status.split_inclusive("\n\n").map(|stanza| {
         let Some((from, to)) = change(stanza) else { return stanza.to_owned() };
         let lines = stanza.split_inclusive('\n').map(|line| {
@@ -50,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_wish_for_the_meant_package_changes() {
+    fn only_the_chosen_packages_selection_state_changes() {
         let status = "Package: a\nStatus: install ok installed\nArchitecture: all\n\n\
                       Package: b\nStatus: hold ok installed\nArchitecture: amd64\n";
-        let held = with_want(status, |stanza| {
+        let held = change_selections(status, |stanza| {
             (control::field(stanza, "Package") == Some("a")).then_some(("install", "hold"))
         });
         assert_eq!(held, status.replace("install ok", "hold ok"));
-        let free = with_want(status, |_| Some(("hold", "install")));
+        let free = change_selections(status, |_| Some(("hold", "install")));
         assert_eq!(free, status.replace("hold ok", "install ok"));
     }
 }

@@ -1,13 +1,13 @@
 //! Looks up the URL, size and digest of package files with `apt-get --print-uris download`.
 
 use lockkeeper_core::digest::is_sha256;
-use lockkeeper_host::{command::Command, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::Layout};
 
 use super::{AptError, apt_get, sources};
 
 /// One .deb file that apt would download.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Uri {
+pub(crate) struct PackageDownload {
     pub uri: String,
     /// The package name, without architecture.
     pub name: String,
@@ -22,40 +22,46 @@ pub(crate) struct Uri {
 
 /// Returns the files that apt would download for each `name:arch=version` in `exact`, using the
 /// private lists.
-pub(crate) async fn look_up(
+pub(crate) async fn query_downloads(
     layout: &Layout,
     exact: impl Iterator<Item = String>,
-) -> Result<Vec<Uri>, AptError> {
-    ask(apt_get::with_our_lists(layout, "apt-get"), exact).await
+) -> Result<Vec<PackageDownload>, AptError> {
+    query_downloads_with(apt_get::with_private_lists(layout, "apt-get"), exact).await
 }
 
 /// Like [`query_downloads`], but with the package lists that the `apt_get` command is configured
 /// for.
-pub(super) async fn ask(
-    apt_get: Command,
+pub(super) async fn query_downloads_with(
+    apt_get: HostCommand,
     exact: impl Iterator<Item = String>,
-) -> Result<Vec<Uri>, AptError> {
+) -> Result<Vec<PackageDownload>, AptError> {
     let print = apt_get
         .args(["-qq", "-o", "Acquire::ForceHash=SHA256", "--print-uris", "download"])
         .args(exact);
-    let done = print.finish().await?;
+    let done = print.run_unchecked().await?;
     if done.status.success() {
         return parse(&done.stdout);
     }
-    Err(AptError::Said { doing: "looking up the digests", said: sources::complaint(done.said()) })
+    Err(AptError::Failed {
+        operation: "looking up the digests",
+        message: sources::summarize_apt_errors(done.error_output()),
+    })
 }
 
 /// Parses apt's lines of the form `'URI' NAME_VERSION_ARCH.deb SIZE HASH:…`.
-pub fn parse(text: &str) -> Result<Vec<Uri>, AptError> {
+pub fn parse(text: &str) -> Result<Vec<PackageDownload>, AptError> {
     text.lines()
         .filter(|line| line.starts_with('\''))
         .map(|line| {
-            uri(line).ok_or_else(|| AptError::Output { program: "apt-get", line: line.to_owned() })
+            parse_line(line).ok_or_else(|| AptError::UnexpectedOutput {
+                program: "apt-get",
+                line: line.to_owned(),
+            })
         })
         .collect()
 }
 
-fn uri(line: &str) -> Option<Uri> {
+fn parse_line(line: &str) -> Option<PackageDownload> {
     let mut words = line.rsplit(' ');
     let (hash, size, file) = (words.next()?, words.next()?, words.next()?);
     let uri = words.next()?.strip_prefix('\'')?.strip_suffix('\'')?;
@@ -65,10 +71,10 @@ fn uri(line: &str) -> Option<Uri> {
         return None;
     }
     let sha256 = hash.strip_prefix("SHA256:").filter(|hash| is_sha256(hash));
-    Some(Uri {
+    Some(PackageDownload {
         uri: uri.to_owned(),
         name: name.to_owned(),
-        version: unquote(version)?,
+        version: percent_decode(version)?,
         arch: arch.to_owned(),
         size: size.parse().ok()?,
         sha256: sha256.map(str::to_owned),
@@ -76,7 +82,7 @@ fn uri(line: &str) -> Option<Uri> {
 }
 
 /// Decodes a version from a file name, in which apt writes `:` as `%3a` and `_` as `%5f`.
-fn unquote(text: &str) -> Option<String> {
+fn percent_decode(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut plain = parts.next()?.to_owned();
     for part in parts {
@@ -105,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn another_hash_is_no_sha256() {
+    fn other_or_malformed_hashes_give_no_sha256() {
         for hash in ["MD5Sum:7631bcdcfce71246e2673ed3add16247", "SHA256:short", ""] {
             let found = parse(&format!("'http://x/a.deb' a_1_all.deb 5 {hash}")).unwrap();
             assert_eq!(found[0].sha256, None, "{hash}");
@@ -113,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_file_is_passed_over_and_what_cannot_be_read_is_an_error() {
+    fn unrelated_lines_are_skipped_and_malformed_lines_are_errors() {
         assert_eq!(parse("Reading package lists...\n").unwrap(), []);
         for line in ["'x' a_1.deb 5 h", "'x' a_1_all.deb five h", "'x' a_1%3_all.deb 5 h", "'x'"] {
             assert!(parse(line).is_err(), "{line}");

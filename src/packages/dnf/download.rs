@@ -8,10 +8,10 @@ use std::{
 };
 
 use lockkeeper_core::packages::plan::PackageChange;
-use lockkeeper_host::{command::Finished, layout::Layout, mounts::mount_point};
+use lockkeeper_host::{command::CommandOutput, layout::Layout, mounts::mount_point};
 
 use super::{
-    course::{self, Course},
+    changeset::{self, RpmChangeset},
     program,
 };
 use crate::{PackageError, durable};
@@ -21,34 +21,35 @@ use crate::{PackageError, durable};
 /// their final paths.
 pub(super) async fn download<'c>(
     layout: &Layout,
-    course: &'c Course,
+    changes: &'c RpmChangeset,
 ) -> Result<Vec<(&'c PackageChange, String)>, PackageError> {
-    durable::folder(&course.dir.join("rpms"))?;
-    if course.comes.is_empty() {
+    durable::create_dir(&changes.dir.join("rpms"))?;
+    if changes.installs.is_empty() {
         return Ok(Vec::new());
     }
-    let incoming = course.dir.join("download");
-    durable::fresh_folder(&incoming)?;
-    let download = program::with_our_metadata(layout)?
+    let incoming = changes.dir.join("download");
+    durable::recreate_dir(&incoming)?;
+    let download = program::dnf_with_private_cache(layout)?
         // Keep the metadata from expiring instead of passing `-C`, which would prevent the
         // download.
-        .args([program::AS_IT_IS, "--disableexcludes=all", "download", "--destdir"])
+        .args([program::NO_METADATA_EXPIRY, "--disableexcludes=all", "download", "--destdir"])
         .arg(&incoming)
-        .args(course.comes.iter().map(course::name));
-    let done = download.online().finish().await?;
-    if done.stderr.contains("No space left on device") {
+        .args(changes.installs.iter().map(changeset::nevra));
+    let output = download.with_network().run_unchecked().await?;
+    if output.stderr.contains("No space left on device") {
         return Err(PackageError::Full { mount: mount_point(&incoming) });
     }
-    let files = digests(incoming.clone()).await?;
+    let files = hash_files(incoming.clone()).await?;
     let mut missing = Vec::new();
-    for package in &course.comes {
-        let is_it = |(_, digest): &&(PathBuf, Digest)| *digest == digest_of(package);
-        match files.iter().find(is_it) {
-            Some((file, _)) => place(file, &course.file(package))?,
-            None if done.status.success() => {
+    for package in &changes.installs {
+        let has_digest =
+            |(_, digest): &&(PathBuf, Sha256AndSize)| *digest == expected_digest(package);
+        match files.iter().find(has_digest) {
+            Some((file, _)) => move_into_place(file, &changes.rpm_path(package))?,
+            None if output.status.success() => {
                 missing.push((package, "the downloaded file has the wrong digest".to_owned()));
             }
-            None => missing.push((package, lost(&done, &package.name))),
+            None => missing.push((package, download_failure(&output, &package.name))),
         }
     }
     durable::remove(&incoming)?;
@@ -57,28 +58,28 @@ pub(super) async fn download<'c>(
 
 /// Extracts why a package's download failed from dnf's output: `[MIRROR] web-2-1.noarch.rpm: Status
 /// code: 404 for …`.
-fn lost(done: &Finished, name: &str) -> String {
-    let about = |line: &&str| {
+fn download_failure(output: &CommandOutput, name: &str) -> String {
+    let is_about_package = |line: &&str| {
         let file = ["[MIRROR] ", "[FAILED] "].iter().find_map(|mark| line.strip_prefix(mark));
         file.is_some_and(|file| file.starts_with(&format!("{name}-")))
     };
-    let line = done.stdout.split(['\n', '\r']).find(about);
+    let line = output.stdout.split(['\n', '\r']).find(is_about_package);
     let why = line.and_then(|line| line.split_once(": ")).map(|(_, why)| why.to_owned());
-    why.unwrap_or_else(|| program::complaint(done))
+    why.unwrap_or_else(|| program::error_message(output))
 }
 
 /// A file's SHA-256 and its size in bytes.
-type Digest = (String, u64);
+type Sha256AndSize = (String, u64);
 
-pub(super) fn digest_of(package: &PackageChange) -> Digest {
+pub(super) fn expected_digest(package: &PackageChange) -> Sha256AndSize {
     (package.sha256.clone(), package.size)
 }
 
 /// Returns every file in a directory with its digest. Hashing takes seconds, so it runs on a
 /// blocking thread to keep the executor responsive on D-Bus.
-async fn digests(folder: PathBuf) -> Result<Vec<(PathBuf, Digest)>, PackageError> {
-    let all = move || {
-        let entries = fs::read_dir(&folder).map_err(PackageError::io("read", &folder))?;
+async fn hash_files(dir: PathBuf) -> Result<Vec<(PathBuf, Sha256AndSize)>, PackageError> {
+    let hash_all = move || {
+        let entries = fs::read_dir(&dir).map_err(PackageError::io("read", &dir))?;
         let files = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file());
         let digest = |path: PathBuf| {
             let digest = durable::digest(&path).map_err(PackageError::io("read", &path))?;
@@ -86,38 +87,40 @@ async fn digests(folder: PathBuf) -> Result<Vec<(PathBuf, Digest)>, PackageError
         };
         files.map(digest).collect()
     };
-    blocking(all).await
+    run_blocking(hash_all).await
 }
 
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, PackageError> + Send + 'static,
 ) -> Result<T, PackageError> {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|panic| {
-        Err(PackageError::Said { doing: "hashing packages", said: panic.to_string() })
+        Err(PackageError::Failed { operation: "hashing packages", message: panic.to_string() })
     })
 }
 
 /// Moves a downloaded file to `destination`, owned by root and world-readable.
-fn place(file: &Path, place: &Path) -> Result<(), PackageError> {
+fn move_into_place(file: &Path, destination: &Path) -> Result<(), PackageError> {
     chown(file, Some(0), Some(0))
         .and_then(|()| fs::set_permissions(file, fs::Permissions::from_mode(0o644)))
-        .and_then(|()| fs::rename(file, place))
+        .and_then(|()| fs::rename(file, destination))
         .map_err(PackageError::io("move", file))
 }
 
 /// Syncs a changeset's rpm files and their directories to disk.
-pub(super) fn sync(course: &Course) -> Result<(), PackageError> {
-    for package in &course.comes {
-        durable::sync(&course.file(package))?;
+pub(super) fn sync_rpms(changes: &RpmChangeset) -> Result<(), PackageError> {
+    for package in &changes.installs {
+        durable::sync(&changes.rpm_path(package))?;
     }
-    durable::sync(&course.dir.join("rpms"))?;
-    durable::sync(&course.dir)
+    durable::sync(&changes.dir.join("rpms"))?;
+    durable::sync(&changes.dir)
 }
 
 /// Why rpm does not accept the downloaded files.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BadFile {
-    #[error("{0} has no valid signature by a key that rpm trusts (import the key with `rpmkeys --import`)")]
+pub(super) enum BadRpmFile {
+    #[error(
+        "{0} has no valid signature by a key that rpm trusts (import the key with `rpmkeys --import`)"
+    )]
     Unsigned(String),
     #[error("none of the downloaded files contains the package {0}")]
     Missing(String),
@@ -127,21 +130,21 @@ pub(super) enum BadFile {
 /// a key that the system trusts, and must contain the expected package.
 pub(super) async fn check_signatures(
     layout: &Layout,
-    course: &Course,
-) -> Result<Option<BadFile>, PackageError> {
-    let files = || course.comes.iter().map(|package| course.file(package));
+    changes: &RpmChangeset,
+) -> Result<Option<BadRpmFile>, PackageError> {
+    let files = || changes.installs.iter().map(|package| changes.rpm_path(package));
     let check = program::rpm(layout, "rpmkeys").args(["--define", "_pkgverify_level all"]);
-    let done = check.arg("--checksig").args(files()).finish().await?;
-    if !done.status.success() {
-        let bad = done.stdout.lines().find(|line| line.contains("NOT OK")).unwrap_or("a package");
+    let output = check.arg("--checksig").args(files()).run_unchecked().await?;
+    if !output.status.success() {
+        let bad = output.stdout.lines().find(|line| line.contains("NOT OK")).unwrap_or("a package");
         let name = Path::new(bad.split(": ").next().unwrap_or(bad)).file_name();
         let name = name.unwrap_or_default().to_string_lossy().into_owned();
-        return Ok(Some(BadFile::Unsigned(name)));
+        return Ok(Some(BadRpmFile::Unsigned(name)));
     }
     let format = ["-qp", "--qf", "%{NAME}-%{EVR}.%{ARCH}\\n"];
     let named = program::rpm(layout, "rpm").args(format).args(files()).output().await?;
     let short = |name: &str| name.replacen("-0:", "-", 1);
-    let there: BTreeSet<String> = named.lines().map(short).collect();
-    let wanted: BTreeSet<String> = course.comes.iter().map(course::name).collect();
-    Ok(wanted.difference(&there).next().map(|name| BadFile::Missing(name.clone())))
+    let found: BTreeSet<String> = named.lines().map(short).collect();
+    let wanted: BTreeSet<String> = changes.installs.iter().map(changeset::nevra).collect();
+    Ok(wanted.difference(&found).next().map(|name| BadRpmFile::Missing(name.clone())))
 }

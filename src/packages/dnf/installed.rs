@@ -6,14 +6,14 @@ use lockkeeper_core::packages::plan::{PackageChange, Plan};
 use lockkeeper_host::layout::Layout;
 
 use super::{program, version};
-use crate::{Expected, PackageError};
+use crate::{ExpectedPlanState, PackageError};
 
-const FORMAT: &str = "%{NAME}\\t%{ARCH}\\t%{EVR}\\t%{SIZE}\\t%{INSTALLTIME}\\n";
+const QUERY_FORMAT: &str = "%{NAME}\\t%{ARCH}\\t%{EVR}\\t%{SIZE}\\t%{INSTALLTIME}\\n";
 
 /// One installed rpm package. Kernels may be installed in several versions at once; other packages
 /// only after an interrupted transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Installed {
+pub struct InstalledRpm {
     /// Package name, without architecture.
     pub name: String,
     pub arch: String,
@@ -22,121 +22,131 @@ pub struct Installed {
     /// Installed size in bytes, as the package declares it.
     pub bytes: u64,
     /// When the package was installed, in seconds since the Unix epoch.
-    pub since: i64,
+    pub installed_at: i64,
 }
 
-impl Installed {
+impl InstalledRpm {
     /// Returns whether this is any version of `package`. An update may change a package between
     /// `noarch` and a specific architecture.
     #[must_use]
-    pub fn is_of(&self, package: &PackageChange) -> bool {
-        let any = || self.arch == "noarch" || package.arch == "noarch";
-        self.name == package.name && (self.arch == package.arch || any())
+    pub fn is_version_of(&self, package: &PackageChange) -> bool {
+        let is_noarch = || self.arch == "noarch" || package.arch == "noarch";
+        self.name == package.name && (self.arch == package.arch || is_noarch())
     }
 }
 
 /// Lists all installed rpm packages.
-pub async fn query(layout: &Layout) -> Result<Vec<Installed>, PackageError> {
-    parse(&program::rpm(layout, "rpm").args(["-qa", "--qf", FORMAT]).output().await?)
+pub async fn query(layout: &Layout) -> Result<Vec<InstalledRpm>, PackageError> {
+    parse(&program::rpm(layout, "rpm").args(["-qa", "--qf", QUERY_FORMAT]).output().await?)
 }
 
 /// Parses the output of `rpm -qa` in [`QUERY_FORMAT`].
-pub(super) fn parse(text: &str) -> Result<Vec<Installed>, PackageError> {
+pub(super) fn parse(text: &str) -> Result<Vec<InstalledRpm>, PackageError> {
     let package = |line: &str| {
         let mut fields = line.split('\t');
         let mut next = || fields.next().map(str::to_owned);
-        Some(Installed {
+        Some(InstalledRpm {
             name: next()?,
             arch: next()?,
-            evr: version::short(&next()?).to_owned(),
+            evr: version::strip_zero_epoch(&next()?).to_owned(),
             bytes: next()?.parse().unwrap_or(0),
-            since: next()?.parse().ok()?,
+            installed_at: next()?.parse().ok()?,
         })
     };
     // rpm lists imported keys as pseudo-packages.
     let lines = text.lines().filter(|line| !line.starts_with("gpg-pubkey\t"));
     lines
         .map(|line| {
-            package(line)
-                .ok_or_else(|| PackageError::Output { program: "rpm", line: line.to_owned() })
+            package(line).ok_or_else(|| PackageError::UnexpectedOutput {
+                program: "rpm",
+                line: line.to_owned(),
+            })
         })
         .collect()
 }
 
 /// Returns the installed versions of one of a plan's packages.
 pub fn versions<'a>(
-    installed: &'a [Installed],
+    installed: &'a [InstalledRpm],
     package: &'a PackageChange,
 ) -> impl Iterator<Item = &'a str> {
-    installed.iter().filter(|have| have.is_of(package)).map(|have| have.evr.as_str())
+    installed.iter().filter(|rpm| rpm.is_version_of(package)).map(|have| have.evr.as_str())
 }
 
 /// Returns the newest installed version of the package `name` that is compatible with `arch`.
 #[must_use]
-pub fn newest<'a>(installed: &'a [Installed], name: &str, arch: &str) -> Option<&'a Installed> {
-    let same = installed.iter().filter(|have| have.name == name);
-    let fits = same.filter(|have| have.arch == arch || have.arch == "noarch" || arch == "noarch");
+pub fn newest<'a>(
+    installed: &'a [InstalledRpm],
+    name: &str,
+    arch: &str,
+) -> Option<&'a InstalledRpm> {
+    let same = installed.iter().filter(|rpm| rpm.name == name);
+    let fits = same.filter(|rpm| rpm.arch == arch || rpm.arch == "noarch" || arch == "noarch");
     fits.max_by(|a, b| version::compare(&a.evr, &b.evr))
 }
 
 /// Returns whether the new version of `package` is installed and the version that it replaces is
 /// not.
 #[must_use]
-pub fn has_come(installed: &[Installed], package: &PackageChange) -> bool {
-    let has = |evr: &String| versions(installed, package).any(|have| have == evr);
+pub fn is_change_complete(installed: &[InstalledRpm], package: &PackageChange) -> bool {
+    let has = |evr: &String| versions(installed, package).any(|version_found| version_found == evr);
     has(&package.to) && !package.from.as_ref().is_some_and(has)
 }
 
 /// Returns whether the plan's version of `package` is not installed.
 #[must_use]
-pub(crate) fn has_gone(installed: &[Installed], package: &PackageChange) -> bool {
-    versions(installed, package).all(|have| have != package.to)
+pub(crate) fn is_removed(installed: &[InstalledRpm], package: &PackageChange) -> bool {
+    versions(installed, package).all(|version_found| version_found != package.to)
 }
 
 /// Returns `name-evr.arch` of an installed package.
 #[must_use]
-pub(crate) fn full_name(have: &Installed) -> String {
-    format!("{}-{}.{}", have.name, have.evr, have.arch)
+pub(crate) fn installed_nevra(rpm: &InstalledRpm) -> String {
+    format!("{}-{}.{}", rpm.name, rpm.evr, rpm.arch)
 }
 
 /// Compares the packages installed `now` with the `expected` ones, and returns one sentence for
 /// each difference.
 #[must_use]
-pub fn differences(expected: &BTreeSet<String>, now: &[Installed]) -> Vec<String> {
-    let now: BTreeSet<String> = now.iter().map(full_name).collect();
-    let lacks = expected.difference(&now).map(|name| format!("{name} is not installed"));
-    let more = now.difference(expected).map(|name| format!("{name} is installed"));
-    lacks.chain(more).collect()
+pub fn differences(expected: &BTreeSet<String>, now: &[InstalledRpm]) -> Vec<String> {
+    let now: BTreeSet<String> = now.iter().map(installed_nevra).collect();
+    let missing = expected.difference(&now).map(|name| format!("{name} is not installed"));
+    let unexpected = now.difference(expected).map(|name| format!("{name} is installed"));
+    missing.chain(unexpected).collect()
 }
 
 /// Checks a plan's packages after an installation attempt, and returns one sentence for each
 /// problem. There is none if each package is at the plan's version or newer, or if `expected`
 /// allows a rollback and all are at their previous versions.
 #[must_use]
-pub fn problems(plan: &Plan, installed: &[Installed], expected: Expected) -> Vec<String> {
-    if expected == Expected::InstalledOrUndone
-        && plan.packages.iter().all(|package| is_undone(installed, package))
+pub fn problems(
+    plan: &Plan,
+    installed: &[InstalledRpm],
+    expected: ExpectedPlanState,
+) -> Vec<String> {
+    if expected == ExpectedPlanState::InstalledOrRolledBack
+        && plan.packages.iter().all(|package| is_rolled_back(installed, package))
     {
         return Vec::new();
     }
-    let ail = |package: &PackageChange| {
-        let mut there: Vec<&str> = versions(installed, package).collect();
-        there.sort_by(|a, b| version::compare(a, b));
-        match (there.last(), there.len()) {
+    let problem = |package: &PackageChange| {
+        let mut present: Vec<&str> = versions(installed, package).collect();
+        present.sort_by(|a, b| version::compare(a, b));
+        match (present.last(), present.len()) {
             (None, _) => Some(format!("{} {} is not installed", package.name, package.to)),
             (Some(_), 2..) if package.from.is_some() => {
-                Some(format!("{} is installed twice: {}", package.name, there.join(", ")))
+                Some(format!("{} is installed twice: {}", package.name, present.join(", ")))
             }
-            (Some(have), _) if version::compare(have, &package.to).is_lt() => {
-                Some(format!("{} is at {have}, not {}", package.name, package.to))
+            (Some(version_found), _) if version::compare(version_found, &package.to).is_lt() => {
+                Some(format!("{} is at {version_found}, not {}", package.name, package.to))
             }
             _ => None,
         }
     };
-    plan.packages.iter().filter_map(ail).collect()
+    plan.packages.iter().filter_map(problem).collect()
 }
 
-fn is_undone(installed: &[Installed], package: &PackageChange) -> bool {
+fn is_rolled_back(installed: &[InstalledRpm], package: &PackageChange) -> bool {
     match &package.from {
         Some(from) => versions(installed, package).eq([from.as_str()]),
         // A new package may stay after a rollback, because it may be the running kernel.
@@ -146,12 +156,12 @@ fn is_undone(installed: &[Installed], package: &PackageChange) -> bool {
 
 /// Returns the newest installed version of each package, keyed by `name:arch`.
 #[must_use]
-pub(crate) fn by_name(installed: Vec<Installed>) -> BTreeMap<String, String> {
+pub(crate) fn newest_versions(installed: Vec<InstalledRpm>) -> BTreeMap<String, String> {
     let mut newest: BTreeMap<String, String> = BTreeMap::new();
-    for have in installed {
-        let known = newest.entry(format!("{}:{}", have.name, have.arch)).or_default();
-        if version::compare(known, &have.evr).is_lt() {
-            *known = have.evr;
+    for rpm in installed {
+        let known = newest.entry(format!("{}:{}", rpm.name, rpm.arch)).or_default();
+        if version::compare(known, &rpm.evr).is_lt() {
+            *known = rpm.evr;
         }
     }
     newest
@@ -165,9 +175,9 @@ pub async fn owners(
     let mut owners = BTreeMap::new();
     for file in files {
         let query = program::rpm(layout, "rpm").args(["-qf", "--qf", "%{NAME}\n", file]);
-        let done = query.finish().await?;
-        if done.status.success() {
-            owners.insert(file.clone(), done.stdout.lines().map(str::to_owned).collect());
+        let output = query.run_unchecked().await?;
+        if output.status.success() {
+            owners.insert(file.clone(), output.stdout.lines().map(str::to_owned).collect());
         }
     }
     Ok(owners)
@@ -183,7 +193,7 @@ mod tests {
         testing::change(name, "noarch", from, to)
     }
 
-    fn have(packages: &[&str]) -> Vec<Installed> {
+    fn installed_packages(packages: &[&str]) -> Vec<InstalledRpm> {
         let line = |package: &&str| {
             let (name, evr) = package.split_once(' ').unwrap();
             format!("{name}\tnoarch\t{evr}\t1\t7\n")
@@ -192,29 +202,37 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_no_packages_and_an_epoch_of_zero_is_none() {
+    fn parse_skips_keys_and_drops_a_zero_epoch() {
         let found = parse("gpg-pubkey\t(none)\tab-cd\t0\t5\na\tnoarch\t0:1-1\t12\t5\n").unwrap();
         assert_eq!(found.len(), 1);
-        assert_eq!((full_name(&found[0]).as_str(), found[0].bytes), ("a-1-1.noarch", 12));
-        assert!(matches!(parse("a\tnoarch\t1-1\n"), Err(PackageError::Output { .. })));
+        assert_eq!((installed_nevra(&found[0]).as_str(), found[0].bytes), ("a-1-1.noarch", 12));
+        assert!(matches!(parse("a\tnoarch\t1-1\n"), Err(PackageError::UnexpectedOutput { .. })));
     }
 
     #[test]
-    fn a_node_is_mended_forwards_or_by_undoing_all() {
+    fn a_plan_is_healthy_when_fully_installed_or_fully_rolled_back() {
         let plan =
             Plan::new(vec![change("a", Some("1-1"), "2-1"), change("n", None, "1-1")]).unwrap();
-        for (there, state, expected) in [
-            (&["a 2-1", "n 1-1"][..], Expected::Installed, ""),
-            (&["a 2.1-1", "n 1-1"], Expected::Installed, ""),
-            (&["a 1-1"], Expected::InstalledOrUndone, ""),
-            (&["a 1-1"], Expected::Installed, "a is at 1-1, not 2-1; n 1-1 is not installed"),
+        for (present, state, expected) in [
+            (&["a 2-1", "n 1-1"][..], ExpectedPlanState::Installed, ""),
+            (&["a 2.1-1", "n 1-1"], ExpectedPlanState::Installed, ""),
+            (&["a 1-1"], ExpectedPlanState::InstalledOrRolledBack, ""),
+            (
+                &["a 1-1"],
+                ExpectedPlanState::Installed,
+                "a is at 1-1, not 2-1; n 1-1 is not installed",
+            ),
             (
                 &["a 1-1", "a 2-1", "n 1-1"],
-                Expected::InstalledOrUndone,
+                ExpectedPlanState::InstalledOrRolledBack,
                 "a is installed twice: 1-1, 2-1",
             ),
         ] {
-            assert_eq!(problems(&plan, &have(there), state).join("; "), expected, "{there:?}");
+            assert_eq!(
+                problems(&plan, &installed_packages(present), state).join("; "),
+                expected,
+                "{present:?}"
+            );
         }
     }
 }

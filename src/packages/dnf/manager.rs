@@ -10,12 +10,13 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::layout::Layout;
 
-use super::{installed, news, reboot, resolve, stage, transaction};
+use super::{changelog, installed, reboot, resolve, stage, transaction};
 use crate::{
-    Answer, Condition, Expected, News, PackageError, PackageManager, Resolved, Wanted,
-    condition::at_work,
-    database::Database,
-    plans::{Outcome, Way},
+    ExpectedPlanState, PackageChangelog, PackageDbStatus, PackageError, PackageFuture,
+    PackageManager, ResolvedUpdates, SelectionCriteria,
+    database::PackageDatabase,
+    db_status::find_lock_holder,
+    plans::{Direction, TransactionOutcome},
 };
 
 /// The [`PackageManager`] for systems that use dnf and rpm.
@@ -32,73 +33,84 @@ impl<'l> Dnf<'l> {
 }
 
 impl PackageManager for Dnf<'_> {
-    fn check<'a>(&'a self, wish: &'a Wanted) -> Answer<'a, Resolved> {
-        if wish.release.is_some() {
-            let said =
+    fn check<'a>(&'a self, criteria: &'a SelectionCriteria) -> PackageFuture<'a, ResolvedUpdates> {
+        if criteria.release.is_some() {
+            let message =
                 "release channels provide only Debian packages: unset channel.name".to_owned();
-            let refused = PackageError::Said { doing: "choosing packages", said };
+            let refused = PackageError::Failed { operation: "choosing packages", message };
             return std::future::ready(Err(refused)).boxed();
         }
-        resolve::resolve(self.layout, wish).boxed()
+        resolve::resolve(self.layout, criteria).boxed()
     }
 
-    fn is_good<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool> {
-        stage::is_good(self.layout, plan).boxed()
+    fn is_stage_intact<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool> {
+        stage::is_stage_intact(self.layout, plan).boxed()
     }
 
-    fn fill<'a>(&'a self, plan: &'a Plan) -> Answer<'a, ()> {
-        stage::fill(self.layout, plan).boxed()
+    fn fill_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
+        stage::fill_stage(self.layout, plan).boxed()
     }
 
-    fn prove<'a>(&'a self, plan: &'a Plan) -> Answer<'a, ()> {
-        stage::prove(self.layout, plan).boxed()
+    fn test_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
+        stage::test_stage(self.layout, plan).boxed()
     }
 
-    fn clear(&self, id: &PlanId) -> Result<(), PackageError> {
-        stage::clear(self.layout, id)
+    fn clear_stage_and_rollback(&self, id: &PlanId) -> Result<(), PackageError> {
+        stage::clear_stage_and_rollback(self.layout, id)
     }
 
-    fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> Answer<'a, Vec<String>> {
-        news::needed_by(self.layout, id, name).boxed()
+    fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> PackageFuture<'a, Vec<String>> {
+        changelog::needed_by(self.layout, id, name).boxed()
     }
 
-    fn news<'a>(&'a self, id: &'a PlanId, package: &'a PackageChange) -> Answer<'a, Option<News>> {
-        news::of(self.layout, id, package).boxed()
-    }
-
-    fn attempt<'a>(
+    fn changelog<'a>(
         &'a self,
         id: &'a PlanId,
-        way: Way,
-        lock_limit: Duration,
-    ) -> BoxFuture<'a, Outcome> {
-        transaction::attempt(self.layout, id, way, lock_limit).boxed()
+        package: &'a PackageChange,
+    ) -> PackageFuture<'a, Option<PackageChangelog>> {
+        changelog::read_changelog(self.layout, id, package).boxed()
     }
 
-    fn problems<'a>(&'a self, plan: &'a Plan, expected: Expected) -> Answer<'a, Vec<String>> {
-        let have = installed::query(self.layout);
-        async move { Ok(installed::problems(plan, &have.await?, expected)) }.boxed()
+    fn attempt_transaction<'a>(
+        &'a self,
+        id: &'a PlanId,
+        direction: Direction,
+        lock_timeout: Duration,
+    ) -> BoxFuture<'a, TransactionOutcome> {
+        transaction::attempt(self.layout, id, direction, lock_timeout).boxed()
     }
 
-    fn installed(&self) -> Answer<'_, BTreeMap<String, String>> {
-        Database::Rpm.installed(self.layout).boxed()
+    fn plan_problems<'a>(
+        &'a self,
+        plan: &'a Plan,
+        expected: ExpectedPlanState,
+    ) -> PackageFuture<'a, Vec<String>> {
+        let query = installed::query(self.layout);
+        async move { Ok(installed::problems(plan, &query.await?, expected)) }.boxed()
     }
 
-    fn owners<'a>(&'a self, files: &'a [String]) -> Answer<'a, BTreeMap<String, Vec<String>>> {
+    fn installed_versions(&self) -> PackageFuture<'_, BTreeMap<String, String>> {
+        PackageDatabase::Rpm.installed_versions(self.layout).boxed()
+    }
+
+    fn file_owners<'a>(
+        &'a self,
+        files: &'a [String],
+    ) -> PackageFuture<'a, BTreeMap<String, Vec<String>>> {
         installed::owners(self.layout, files).boxed()
     }
 
-    fn condition(&self) -> Answer<'_, Condition> {
-        let at_work = at_work(transaction::rpm_locks(self.layout));
-        let condition = at_work.map(|at_work| Condition {
-            at_work: at_work.map(|who| who.to_string()),
-            ..Condition::default()
+    fn db_status(&self) -> PackageFuture<'_, PackageDbStatus> {
+        let lock_holder = find_lock_holder(transaction::rpm_locks(self.layout));
+        let condition = lock_holder.map(|lock_holder| PackageDbStatus {
+            lock_holder: lock_holder.map(|holder| holder.to_string()),
+            ..PackageDbStatus::default()
         });
         std::future::ready(condition).boxed()
     }
 
     fn is_newer(&self, version: &str, than: &str) -> bool {
-        Database::Rpm.is_newer(version, than)
+        PackageDatabase::Rpm.is_newer(version, than)
     }
 
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence> {

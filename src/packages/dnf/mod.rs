@@ -16,20 +16,20 @@
 //! - rpm records a new version before it erases the old one. After an interruption, both are
 //!   installed.
 
-mod course;
+mod changelog;
+mod changeset;
 mod download;
 pub(crate) mod installed;
 mod manager;
-mod news;
-mod offers;
 mod program;
 mod reboot;
 mod repair;
+mod repoquery;
 mod resolve;
+mod rollback;
 mod stage;
 pub mod table;
 mod transaction;
 pub(crate) mod version;
-mod way_back;
 
 pub use manager::Dnf;

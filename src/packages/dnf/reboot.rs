@@ -4,31 +4,31 @@
 use lockkeeper_core::{error::chain, packages::plan, workloads::health::Evidence};
 use lockkeeper_host::{boot::is_container, clock, layout::Layout};
 
-use super::installed::{self, Installed};
+use super::installed::{self, InstalledRpm};
 
 /// Reports the packages that were installed since this boot and take effect only after a reboot.
 /// Kernels and microcode do not count in a container, which uses its host's.
 pub async fn evidence(layout: &Layout) -> Evidence {
-    let up = i64::try_from(clock::since_boot().as_secs()).unwrap_or(i64::MAX);
-    let booted = clock::wall().as_second().saturating_sub(up);
+    let uptime_secs = i64::try_from(clock::since_boot().as_secs()).unwrap_or(i64::MAX);
+    let booted = clock::wall().as_second().saturating_sub(uptime_secs);
     match installed::query(layout).await {
-        Ok(have) => judge(&have, booted, is_container(layout)),
+        Ok(packages) => evidence_from_packages(&packages, booted, is_container(layout)),
         Err(error) => {
             Evidence::Unknown { why: format!("cannot list the packages: {}", chain(&error)) }
         }
     }
 }
 
-fn judge(have: &[Installed], booted: i64, container: bool) -> Evidence {
-    let waits = |have: &&Installed| {
-        let counts = plan::in_use_until_reboot(&have.name)
-            && !(container && plan::is_of_the_machine(&have.name));
-        counts && have.since >= booted
+fn evidence_from_packages(packages: &[InstalledRpm], booted: i64, container: bool) -> Evidence {
+    let needs_reboot = |rpm: &&InstalledRpm| {
+        let counts = plan::in_use_until_reboot(&rpm.name)
+            && !(container && plan::is_kernel_or_microcode(&rpm.name));
+        counts && rpm.installed_at >= booted
     };
-    let reasons: Vec<String> = have
+    let reasons: Vec<String> = packages
         .iter()
-        .filter(waits)
-        .map(|have| format!("{} {} was installed since this boot", have.name, have.evr))
+        .filter(needs_reboot)
+        .map(|rpm| format!("{} {} was installed since this boot", rpm.name, rpm.evr))
         .collect();
     if reasons.is_empty() { Evidence::No } else { Evidence::Yes { reasons } }
 }
@@ -38,11 +38,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_in_use_until_a_reboot_counts_and_only_if_it_came_since_this_boot() {
+    fn only_core_packages_installed_since_boot_need_a_reboot() {
         let text = "glibc\tx86_64\t2.39-1\t1\t100\nkernel-core\tx86_64\t6.9-1\t1\t200\n\
                     web\tnoarch\t1-1\t1\t200\nkernel-core\tx86_64\t6.8-1\t1\t50\n";
-        let have = installed::parse(text).unwrap();
-        let reasons = |booted, container| match judge(&have, booted, container) {
+        let packages = installed::parse(text).unwrap();
+        let reasons = |booted, container| match evidence_from_packages(&packages, booted, container)
+        {
             Evidence::Yes { reasons } => reasons.join("; "),
             other => format!("{other:?}"),
         };

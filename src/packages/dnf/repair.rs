@@ -11,11 +11,11 @@ use lockkeeper_core::packages::plan::PackageChange;
 use lockkeeper_host::layout::Layout;
 
 use super::{
-    course::{self, Course},
-    installed::{self, Installed},
+    changeset::{self, RpmChangeset},
+    installed::{self, InstalledRpm},
     program,
 };
-use crate::{PackageError, log::Log};
+use crate::{PackageError, log::TransactionLog};
 
 /// Finishes an interrupted transaction, and returns whether there was anything to do.
 ///
@@ -23,54 +23,60 @@ use crate::{PackageError, log::Log};
 /// erase the other version. If `resumed`, every package that is already at its target version is
 /// reinstalled too, because it is unknown which of its scriptlets have run and which version each
 /// of its files has.
-pub async fn repair(
+pub async fn reinstall_interrupted(
     layout: &Layout,
-    course: &Course,
-    have: &[Installed],
+    changes: &RpmChangeset,
+    current: &[InstalledRpm],
     resumed: bool,
-    log: &Log,
+    log: &TransactionLog,
 ) -> Result<bool, PackageError> {
-    let is_due = |package: &&PackageChange| {
-        let there = installed::versions(have, package).any(|version| version == package.to);
-        there && (resumed || !installed::has_come(have, package))
+    let needs_reinstall = |package: &&PackageChange| {
+        let has_target_version =
+            installed::versions(current, package).any(|version| version == package.to);
+        has_target_version && (resumed || !installed::is_change_complete(current, package))
     };
-    let due: Vec<&PackageChange> = course.comes.iter().filter(is_due).collect();
-    for package in &due {
-        tracing::warn!("finishing the interrupted installation of {}", course::name(package));
+    let to_reinstall: Vec<&PackageChange> =
+        changes.installs.iter().filter(needs_reinstall).collect();
+    for package in &to_reinstall {
+        tracing::warn!("finishing the interrupted installation of {}", changeset::nevra(package));
         let mode = if package.from.is_some() { "-U" } else { "-i" };
         let rpm = program::rpm(layout, "rpm").args([mode, "--replacepkgs", "--oldpackage"]);
         // Skip the dependency check: the rest of the transaction installs the dependencies.
-        let rpm = rpm.args(["--nodeps", "-v"]).arg(course.file(package));
-        let status = rpm.run_apart(&log.file).await?;
+        let rpm = rpm.args(["--nodeps", "-v"]).arg(changes.rpm_path(package));
+        let status = rpm.run_detached(&log.file).await?;
         if !status.success() {
-            let said = format!("rpm could not install {} again", course::name(package));
-            return Err(PackageError::Said { doing: "finishing an interrupted transaction", said });
+            let message = format!("rpm could not install {} again", changeset::nevra(package));
+            return Err(PackageError::Failed {
+                operation: "finishing an interrupted transaction",
+                message,
+            });
         }
     }
-    Ok(!due.is_empty())
+    Ok(!to_reinstall.is_empty())
 }
 
 /// Removes the temporary files (`FILE;69679a3d`) that an interrupted rpm left for these packages.
 /// The suffix comes from the clock, and rpm fails on a leftover file if the same suffix occurs
 /// again.
-pub async fn sweep(layout: &Layout, packages: &[PathBuf]) -> Result<(), PackageError> {
+pub async fn remove_temp_files(layout: &Layout, packages: &[PathBuf]) -> Result<(), PackageError> {
     let packages: Vec<&PathBuf> = packages.iter().filter(|path| path.exists()).collect();
     if packages.is_empty() {
         return Ok(());
     }
     let files = program::rpm(layout, "rpm").arg("-qpl").args(packages).output().await?;
-    let mut folders: BTreeMap<&Path, BTreeSet<&str>> = BTreeMap::new();
+    let mut dirs: BTreeMap<&Path, BTreeSet<&str>> = BTreeMap::new();
     for file in files.lines().map(Path::new) {
-        if let (Some(folder), Some(name)) = (file.parent(), file.file_name()) {
-            folders.entry(folder).or_default().extend(name.to_str());
+        if let (Some(dir), Some(name)) = (file.parent(), file.file_name()) {
+            dirs.entry(dir).or_default().extend(name.to_str());
         }
     }
-    for (folder, names) in folders {
-        let folder = layout.at(&folder.to_string_lossy());
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for (dir, names) in dirs {
+        let dir = layout.system_path(&dir.to_string_lossy());
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let name = entry.file_name();
-            let unfinished = name.to_str().and_then(unfinished).is_some_and(|n| names.contains(n));
-            if unfinished && entry.file_type().is_ok_and(|kind| kind.is_file()) {
+            let is_temp_file =
+                name.to_str().and_then(strip_temp_suffix).is_some_and(|n| names.contains(n));
+            if is_temp_file && entry.file_type().is_ok_and(|kind| kind.is_file()) {
                 fs::remove_file(entry.path()).map_err(PackageError::io("remove", entry.path()))?;
             }
         }
@@ -79,10 +85,11 @@ pub async fn sweep(layout: &Layout, packages: &[PathBuf]) -> Result<(), PackageE
 }
 
 /// Returns the final name of one of rpm's temporary files, or `None` if `name` is not one.
-fn unfinished(name: &str) -> Option<&str> {
-    let (name, mark) = name.rsplit_once(';')?;
-    let is_mark = mark.len() == 8 && mark.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    is_mark.then_some(name)
+fn strip_temp_suffix(name: &str) -> Option<&str> {
+    let (name, suffix) = name.rsplit_once(';')?;
+    let is_temp_suffix =
+        suffix.len() == 8 && suffix.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+    is_temp_suffix.then_some(name)
 }
 
 #[cfg(test)]
@@ -90,10 +97,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_rpm_has_marked_is_unfinished() {
-        assert_eq!(unfinished("51.data;6b0903d8"), Some("51.data"));
+    fn only_names_with_rpms_suffix_are_temporary_files() {
+        assert_eq!(strip_temp_suffix("51.data;6b0903d8"), Some("51.data"));
         for other in ["51.data", "51.data;6b0903", "51.data;6B0903D8", "51.data;6b0903d8.bak"] {
-            assert_eq!(unfinished(other), None, "{other}");
+            assert_eq!(strip_temp_suffix(other), None, "{other}");
         }
     }
 }

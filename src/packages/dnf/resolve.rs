@@ -3,109 +3,124 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_config::settings::Removals;
+use lockkeeper_config::settings::RemovalPolicy;
 use lockkeeper_core::packages::{
-    choice::{Candidate, Code, KeptBack, Objection, Origins, Release, Rules},
+    choice::{
+        ArchiveRelease, Candidate, KeepBackCode, KeepBackReason, KeptBack, Origins, SelectionRules,
+    },
     plan::{PackageChange, Plan},
 };
 use lockkeeper_host::layout::Layout;
 
 use super::{
-    installed::{self, Installed},
-    offers::{self, Offer},
+    installed::{self, InstalledRpm},
     program,
-    table::{self, Row, Table},
+    repoquery::{self, RepoPackage},
+    table::{self, TransactionRow, TransactionTable},
 };
-use crate::{PackageError, Resolved, Wanted};
+use crate::{PackageError, ResolvedUpdates, SelectionCriteria};
 
 /// Maximum number of times that dnf resolves the upgrade again. Each round excludes at least one
 /// more version of a package, and no repository has more versions than this.
-const ROUNDS: usize = 50;
-const DOING: &str = "resolving the upgrade";
+const MAX_RESOLVE_ROUNDS: usize = 50;
+const RESOLVE_OPERATION: &str = "resolving the upgrade";
 
 /// The transaction that dnf proposes, and the versions that the selection rules rejected along the
 /// way.
-struct Search {
+struct DnfResolution {
     /// The transaction that dnf proposes without any selection rules.
-    all: Table,
+    unrestricted: TransactionTable,
     /// The transaction that dnf proposes with the rejected versions excluded.
-    found: Table,
+    selected: TransactionTable,
     /// The versions that the selection rules rejected, keyed by `name-evr.arch`.
-    refused: BTreeMap<String, (Row, Objection)>,
+    refused: BTreeMap<String, (TransactionRow, KeepBackReason)>,
     /// Only updates with a security advisory are selected.
-    security: bool,
+    security_only: bool,
 }
 
 /// Refreshes the metadata and determines the updates to install. The system's excludes and version
 /// locks are respected. No package is ever removed or downgraded.
-pub async fn resolve(layout: &Layout, wish: &Wanted) -> Result<Resolved, PackageError> {
-    program::known(layout).await?;
-    if wish.packages.removals == Removals::Allow {
-        return Err(PackageError::NoRemovals);
+pub async fn resolve(
+    layout: &Layout,
+    criteria: &SelectionCriteria,
+) -> Result<ResolvedUpdates, PackageError> {
+    program::require_dnf4(layout).await?;
+    if criteria.packages.removals == RemovalPolicy::Allow {
+        return Err(PackageError::RemovalsUnsupported);
     }
     // dnf has no security repositories. Security updates are identified by advisories instead.
-    let security = wish.packages.origins == Origins::Security;
-    let mut wish = wish.clone();
+    let security = criteria.packages.origins == Origins::Security;
+    let mut criteria = criteria.clone();
     if security {
-        wish.packages.origins = Origins::All;
+        criteria.packages.origins = Origins::All;
     }
-    let rules = wish.rules(layout)?;
+    let rules = criteria.selection_rules(layout)?;
     refresh(layout).await?;
-    let have = installed::query(layout).await?;
-    let search = search(layout, &rules, security, &have).await?;
-    let plan = plan(layout, &search.found, &have).await?;
-    let kept_back = kept_back(layout, &search, plan.as_ref(), &have).await?;
-    Ok(Resolved { plan, kept_back })
+    let current = installed::query(layout).await?;
+    let resolution = resolve_with_rules(layout, &rules, security, &current).await?;
+    let plan = build_plan(layout, &resolution.selected, &current).await?;
+    let kept_back = list_kept_back(layout, &resolution, plan.as_ref(), &current).await?;
+    Ok(ResolvedUpdates { plan, kept_back })
 }
 
 /// Refreshes the private metadata. Fails if any repository is unavailable.
 async fn refresh(layout: &Layout) -> Result<(), PackageError> {
-    let refresh = program::with_our_metadata(layout)?.args(["-q", "--refresh", "makecache"]);
-    let done = refresh.online().finish().await?;
-    if done.status.success() {
+    let refresh = program::dnf_with_private_cache(layout)?.args(["-q", "--refresh", "makecache"]);
+    let output = refresh.with_network().run_unchecked().await?;
+    if output.status.success() {
         Ok(())
     } else {
-        Err(PackageError::Sources(program::complaint(&done)))
+        Err(PackageError::Sources(program::error_message(&output)))
     }
 }
 
 /// Runs dnf's resolver repeatedly, excluding the versions that the rules reject, until they accept
 /// its result.
-async fn search(
+async fn resolve_with_rules(
     layout: &Layout,
-    rules: &Rules,
+    rules: &SelectionRules,
     security: bool,
-    have: &[Installed],
-) -> Result<Search, PackageError> {
+    current: &[InstalledRpm],
+) -> Result<DnfResolution, PackageError> {
     let all = simulate(layout, false, &[]).await?;
     let found = if security { simulate(layout, true, &[]).await? } else { all.clone() };
-    let mut search = Search { all, found, refused: BTreeMap::new(), security };
-    for _ in 0..ROUNDS {
-        let refused = refused(layout, rules, &search.found, have).await?;
+    let mut resolution = DnfResolution {
+        unrestricted: all,
+        selected: found,
+        refused: BTreeMap::new(),
+        security_only: security,
+    };
+    for _ in 0..MAX_RESOLVE_ROUNDS {
+        let refused = rejected_versions(layout, rules, &resolution.selected, current).await?;
         if refused.is_empty() {
-            return search.found.removes.first().map_or(Ok(()), removal).map(|()| search);
+            return resolution
+                .selected
+                .removes
+                .first()
+                .map_or(Ok(()), removal_error)
+                .map(|()| resolution);
         }
         for (row, why) in refused {
-            search.refused.insert(full_name(&row), (row, why));
+            resolution.refused.insert(row_nevra(&row), (row, why));
         }
-        let excluded: Vec<&String> = search.refused.keys().collect();
-        search.found = simulate(layout, security, &excluded).await?;
+        let excluded: Vec<&String> = resolution.refused.keys().collect();
+        resolution.selected = simulate(layout, security, &excluded).await?;
     }
-    let said = "dnf keeps proposing excluded packages".to_owned();
-    Err(PackageError::Said { doing: DOING, said })
+    let message = "dnf keeps proposing excluded packages".to_owned();
+    Err(PackageError::Failed { operation: RESOLVE_OPERATION, message })
 }
 
-fn removal(row: &Row) -> Result<(), PackageError> {
-    let said = format!("dnf would remove {}", full_name(row));
-    Err(PackageError::Said { doing: DOING, said })
+fn removal_error(row: &TransactionRow) -> Result<(), PackageError> {
+    let message = format!("dnf would remove {}", row_nevra(row));
+    Err(PackageError::Failed { operation: RESOLVE_OPERATION, message })
 }
 
 async fn simulate(
     layout: &Layout,
     security: bool,
     excluded: &[&String],
-) -> Result<Table, PackageError> {
-    let mut upgrade = program::with_our_metadata(layout)?.args([
+) -> Result<TransactionTable, PackageError> {
+    let mut upgrade = program::dnf_with_private_cache(layout)?.args([
         "-C",
         "--assumeno",
         // Do not let a package whose newest version is uninstallable block the other updates.
@@ -116,67 +131,77 @@ async fn simulate(
         upgrade = upgrade.arg("--security");
     }
     upgrade = upgrade.args(excluded.iter().map(|name| format!("--exclude={name}")));
-    let done = upgrade.arg("upgrade").finish().await?;
+    let output = upgrade.arg("upgrade").run_unchecked().await?;
     // With `--assumeno`, dnf exits with an error even though it resolved the upgrade.
-    let refused = done.stderr.lines().any(|line| line == "Operation aborted.");
-    if done.status.success() || refused {
-        return table::parse(&done.stdout);
+    let aborted = output.stderr.lines().any(|line| line == "Operation aborted.");
+    if output.status.success() || aborted {
+        return table::parse(&output.stdout);
     }
-    Err(PackageError::Said { doing: DOING, said: program::complaint(&done) })
+    Err(PackageError::Failed {
+        operation: RESOLVE_OPERATION,
+        message: program::error_message(&output),
+    })
 }
 
 /// Returns the proposed versions that the rules reject, or that would downgrade or remove a
 /// package.
-async fn refused(
+async fn rejected_versions(
     layout: &Layout,
-    rules: &Rules,
-    found: &Table,
-    have: &[Installed],
-) -> Result<Vec<(Row, Objection)>, PackageError> {
-    let offers = offers::named(layout, found.comes().map(full_name)).await?;
-    let objection = |row: &Row| {
-        let of = |offer: &&Offer| is_of(offer, row);
-        let releases: Vec<Release> = offers.iter().filter(of).map(release).collect();
+    rules: &SelectionRules,
+    found: &TransactionTable,
+    current: &[InstalledRpm],
+) -> Result<Vec<(TransactionRow, KeepBackReason)>, PackageError> {
+    let offers = repoquery::find_by_nevra(layout, found.incoming().map(row_nevra)).await?;
+    let rejection = |row: &TransactionRow| {
+        let is_same = |offer: &&RepoPackage| is_same_package(offer, row);
+        let releases: Vec<ArchiveRelease> =
+            offers.iter().filter(is_same).map(repo_as_archive).collect();
         let candidate = Candidate {
             name: &row.name,
             arch: &row.arch,
             version: &row.evr,
-            is_new: installed::newest(have, &row.name, &row.arch).is_none(),
+            is_new: installed::newest(current, &row.name, &row.arch).is_none(),
             releases: &releases,
         };
-        let promise = || {
+        let downgrade_or_removal = || {
             if found.downgrades.contains(row) {
-                return Some(Objection::new(Code::Downgrade, "dnf would install an older version"));
+                return Some(KeepBackReason::new(
+                    KeepBackCode::Downgrade,
+                    "dnf would install an older version",
+                ));
             }
             let gone = row.replaces.join(", ");
             let text = format!("it would remove {gone}");
-            (!gone.is_empty()).then(|| Objection::new(Code::Removes, text))
+            (!gone.is_empty()).then(|| KeepBackReason::new(KeepBackCode::Removes, text))
         };
-        rules.objection(candidate).or_else(promise).map(|why| (row.clone(), why))
+        rules
+            .keep_back_reason(candidate)
+            .or_else(downgrade_or_removal)
+            .map(|why| (row.clone(), why))
     };
-    Ok(found.comes().filter_map(objection).collect())
+    Ok(found.incoming().filter_map(rejection).collect())
 }
 
 /// Describes a dnf repository as an archive for origin patterns. Its id, the only field available,
 /// becomes the origin.
-fn release(offer: &Offer) -> Release {
-    Release { origin: offer.repository.clone(), ..Release::default() }
+fn repo_as_archive(offer: &RepoPackage) -> ArchiveRelease {
+    ArchiveRelease { origin: offer.repository.clone(), ..ArchiveRelease::default() }
 }
 
-async fn plan(
+async fn build_plan(
     layout: &Layout,
-    found: &Table,
-    have: &[Installed],
+    found: &TransactionTable,
+    current: &[InstalledRpm],
 ) -> Result<Option<Plan>, PackageError> {
-    let offers = offers::named(layout, found.comes().map(full_name)).await?;
-    let change = |row: &Row, from: Option<&Installed>| {
-        let no_digest = || PackageError::NoDigest { package: full_name(row) };
-        let offer = offers.iter().find(|o| is_of(o, row) && o.sha256.is_some());
+    let offers = repoquery::find_by_nevra(layout, found.incoming().map(row_nevra)).await?;
+    let change = |row: &TransactionRow, from: Option<&InstalledRpm>| {
+        let no_digest = || PackageError::NoDigest { package: row_nevra(row) };
+        let offer = offers.iter().find(|o| is_same_package(o, row) && o.sha256.is_some());
         let offer = offer.ok_or_else(no_digest)?;
         Ok(PackageChange {
             name: row.name.clone(),
             arch: row.arch.clone(),
-            from: from.map(|have| have.evr.clone()),
+            from: from.map(|current| current.evr.clone()),
             to: row.evr.clone(),
             sha256: offer.sha256.clone().ok_or_else(no_digest)?,
             size: offer.size,
@@ -185,39 +210,39 @@ async fn plan(
     };
     let new = found.installs.iter().map(|row| change(row, None));
     let newer = found.upgrades.iter();
-    let newer = newer.map(|row| change(row, installed::newest(have, &row.name, &row.arch)));
+    let newer = newer.map(|row| change(row, installed::newest(current, &row.name, &row.arch)));
     Ok(Plan::new(new.chain(newer).collect::<Result<_, PackageError>>()?))
 }
 
 /// Returns the packages that have a newer version but are not in the plan, each with the reason.
-async fn kept_back(
+async fn list_kept_back(
     layout: &Layout,
-    search: &Search,
+    resolution: &DnfResolution,
     plan: Option<&Plan>,
-    have: &[Installed],
+    current: &[InstalledRpm],
 ) -> Result<Vec<KeptBack>, PackageError> {
     let kept = |name: &str, arch: &str, version: &str, why| KeptBack {
         name: name.to_owned(),
         arch: arch.to_owned(),
-        installed: installed::newest(have, name, arch).map(|have| have.evr.clone()),
+        installed: installed::newest(current, name, arch).map(|current| current.evr.clone()),
         version: version.to_owned(),
         why,
         security: false,
     };
-    let mut all: Vec<KeptBack> = search
+    let mut all: Vec<KeptBack> = resolution
         .refused
         .values()
         .map(|(row, why)| kept(&row.name, &row.arch, &row.evr, why.clone()))
         .collect();
-    for offer in offers::newer(layout).await? {
+    for offer in repoquery::available_upgrades(layout).await? {
         let same = |name: &str, arch: &str, evr: &str| {
             (name, arch, evr) == (&offer.name, &offer.arch, &offer.evr)
         };
         let packages = plan.map(|plan| plan.packages.as_slice()).unwrap_or_default();
-        let taken = packages.iter().any(|p| same(&p.name, &p.arch, &p.to));
-        let told = all.iter().any(|kept| same(&kept.name, &kept.arch, &kept.version));
-        if !taken && !told {
-            let why = search.reason(&offer);
+        let is_planned = packages.iter().any(|p| same(&p.name, &p.arch, &p.to));
+        let is_listed = all.iter().any(|kept| same(&kept.name, &kept.arch, &kept.version));
+        if !is_planned && !is_listed {
+            let why = resolution.keep_back_reason(&offer);
             all.push(kept(&offer.name, &offer.arch, &offer.evr, why));
         }
     }
@@ -225,28 +250,31 @@ async fn kept_back(
     Ok(all)
 }
 
-impl Search {
+impl DnfResolution {
     /// Explains why dnf did not select a newer version that the selection rules allow.
-    fn reason(&self, offer: &Offer) -> Objection {
-        let among = |mut rows: std::slice::Iter<'_, Row>| rows.any(|row| is_of(offer, row));
-        if among(self.all.skips.iter()) {
-            return Objection::new(Code::Unmet, "its dependencies are not available");
+    fn keep_back_reason(&self, offer: &RepoPackage) -> KeepBackReason {
+        let among = |mut rows: std::slice::Iter<'_, TransactionRow>| {
+            rows.any(|row| is_same_package(offer, row))
+        };
+        if among(self.unrestricted.skips.iter()) {
+            return KeepBackReason::new(KeepBackCode::Unmet, "its dependencies are not available");
         }
-        if !self.all.comes().any(|row| is_of(offer, row)) {
-            let text = "dnf is configured to exclude it (excludepkgs, dnf versionlock, or a module)";
-            return Objection::new(Code::Held, text);
+        if !self.unrestricted.incoming().any(|row| is_same_package(offer, row)) {
+            let text =
+                "dnf is configured to exclude it (excludepkgs, dnf versionlock, or a module)";
+            return KeepBackReason::new(KeepBackCode::Held, text);
         }
-        if self.security && !among(self.found.skips.iter()) {
-            return Objection::new(Code::Origin, "it has no security advisory");
+        if self.security_only && !among(self.selected.skips.iter()) {
+            return KeepBackReason::new(KeepBackCode::Origin, "it has no security advisory");
         }
-        Objection::new(Code::Needs, "it needs a package that is kept back")
+        KeepBackReason::new(KeepBackCode::Needs, "it needs a package that is kept back")
     }
 }
 
-fn is_of(offer: &Offer, row: &Row) -> bool {
+fn is_same_package(offer: &RepoPackage, row: &TransactionRow) -> bool {
     (&offer.name, &offer.arch, &offer.evr) == (&row.name, &row.arch, &row.evr)
 }
 
-fn full_name(row: &Row) -> String {
+fn row_nevra(row: &TransactionRow) -> String {
     format!("{}-{}.{}", row.name, row.evr, row.arch)
 }

@@ -5,7 +5,7 @@ use crate::PackageError;
 
 /// One package in dnf's transaction table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct TransactionRow {
     /// Package name, without architecture.
     pub name: String,
     pub arch: String,
@@ -17,21 +17,21 @@ pub struct Row {
 
 /// The transaction that dnf proposes, by section of its table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Table {
+pub struct TransactionTable {
     /// Packages that are installed without replacing a version: new packages and kernels.
-    pub installs: Vec<Row>,
+    pub installs: Vec<TransactionRow>,
     /// Packages that replace an older version.
-    pub upgrades: Vec<Row>,
+    pub upgrades: Vec<TransactionRow>,
     /// Packages that replace a newer version.
-    pub downgrades: Vec<Row>,
+    pub downgrades: Vec<TransactionRow>,
     /// Packages that are removed.
-    pub removes: Vec<Row>,
+    pub removes: Vec<TransactionRow>,
     /// Packages that dnf skips because of conflicts or broken dependencies.
-    pub skips: Vec<Row>,
+    pub skips: Vec<TransactionRow>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Section {
+enum TransactionSection {
     Installs,
     Upgrades,
     Downgrades,
@@ -39,8 +39,8 @@ enum Section {
     Skips,
 }
 
-impl Section {
-    fn named(title: &str) -> Option<Self> {
+impl TransactionSection {
+    fn from_title(title: &str) -> Option<Self> {
         Some(match title {
             "Installing" | "Installing dependencies" | "Installing weak dependencies" => {
                 Self::Installs
@@ -56,20 +56,20 @@ impl Section {
     }
 }
 
-impl Table {
-    fn of(&mut self, section: Section) -> &mut Vec<Row> {
+impl TransactionTable {
+    fn rows_mut(&mut self, section: TransactionSection) -> &mut Vec<TransactionRow> {
         match section {
-            Section::Installs => &mut self.installs,
-            Section::Upgrades => &mut self.upgrades,
-            Section::Downgrades => &mut self.downgrades,
-            Section::Removes => &mut self.removes,
-            Section::Skips => &mut self.skips,
+            TransactionSection::Installs => &mut self.installs,
+            TransactionSection::Upgrades => &mut self.upgrades,
+            TransactionSection::Downgrades => &mut self.downgrades,
+            TransactionSection::Removes => &mut self.removes,
+            TransactionSection::Skips => &mut self.skips,
         }
     }
 
     /// Returns all package versions that the transaction would add: installs, upgrades and
     /// downgrades.
-    pub fn comes(&self) -> impl Iterator<Item = &Row> {
+    pub fn incoming(&self) -> impl Iterator<Item = &TransactionRow> {
         self.installs.iter().chain(&self.upgrades).chain(&self.downgrades)
     }
 }
@@ -78,23 +78,25 @@ impl Table {
 ///
 /// # Errors
 /// If the table has an unknown section or line.
-pub fn parse(output: &str) -> Result<Table, PackageError> {
-    let mut table = Table::default();
+pub fn parse(output: &str) -> Result<TransactionTable, PackageError> {
+    let mut table = TransactionTable::default();
     let mut section = None;
     // The rows start after the second ruler. Before it are messages and the column headings.
     let mut body = output.lines().skip_while(|line| !is_ruler(line)).skip(1);
     body.by_ref().find(|line| is_ruler(line));
     for line in body.take_while(|line| *line != "Transaction Summary") {
-        if line.is_empty() || (section == Some(Section::Skips) && line.starts_with("(add '")) {
+        if line.is_empty()
+            || (section == Some(TransactionSection::Skips) && line.starts_with("(add '"))
+        {
             continue;
         }
-        let unknown = || PackageError::Output { program: "dnf", line: line.to_owned() };
+        let unknown = || PackageError::UnexpectedOutput { program: "dnf", line: line.to_owned() };
         if !line.starts_with(' ') {
             let title = line.split_once(':').map_or(line, |(title, _)| title);
-            section = Some(Section::named(title).ok_or_else(unknown)?);
+            section = Some(TransactionSection::from_title(title).ok_or_else(unknown)?);
             continue;
         }
-        let rows = table.of(section.ok_or_else(unknown)?);
+        let rows = table.rows_mut(section.ok_or_else(unknown)?);
         let mut words = line.split_whitespace();
         if let Some(replaced) = line.strip_prefix("     replacing  ") {
             let package = replaced.split_whitespace().next().ok_or_else(unknown)?;
@@ -106,10 +108,10 @@ pub fn parse(output: &str) -> Result<Table, PackageError> {
         } else {
             let mut next = || words.next().map(str::to_owned).ok_or_else(unknown);
             let (name, arch, evr) = (next()?, next()?, next()?);
-            if !(is_word(&name) && is_word(&arch) && is_word(&evr)) {
+            if !(is_safe_field(&name) && is_safe_field(&arch) && is_safe_field(&evr)) {
                 return Err(unknown());
             }
-            rows.push(Row { name, arch, evr, replaces: Vec::new() });
+            rows.push(TransactionRow { name, arch, evr, replaces: Vec::new() });
         }
     }
     Ok(table)
@@ -117,7 +119,7 @@ pub fn parse(output: &str) -> Result<Table, PackageError> {
 
 /// Returns whether a field is safe to pass to other programs and to use in a file name: it cannot
 /// be mistaken for an option, a glob or a path.
-fn is_word(text: &str) -> bool {
+fn is_safe_field(text: &str) -> bool {
     let first = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
     first && text.chars().all(|c| c.is_ascii_alphanumeric() || "._+~^:-".contains(c))
 }
@@ -132,12 +134,12 @@ mod tests {
 
     const UPGRADE: &str = include_str!("../../../tests/fixtures/dnf/debian-12/upgrade.txt");
 
-    fn names(rows: &[Row]) -> Vec<String> {
+    fn names(rows: &[TransactionRow]) -> Vec<String> {
         rows.iter().map(|row| format!("{}-{}.{}", row.name, row.evr, row.arch)).collect()
     }
 
     #[test]
-    fn every_section_is_told_apart_and_too_wide_a_row_is_one() {
+    fn all_sections_and_wrapped_rows_are_parsed() {
         let table = parse(UPGRADE).unwrap();
         assert_eq!(
             names(&table.installs),
@@ -154,14 +156,14 @@ mod tests {
     #[test]
     fn nothing_to_do_is_an_empty_table_and_an_unknown_section_an_error() {
         let nothing = "Dependencies resolved.\nNothing to do.\nComplete!\n";
-        assert_eq!(parse(nothing).unwrap(), Table::default());
+        assert_eq!(parse(nothing).unwrap(), TransactionTable::default());
         let module = UPGRADE.replace("Upgrading:", "Switching module streams:");
-        assert!(matches!(parse(&module), Err(PackageError::Output { .. })));
+        assert!(matches!(parse(&module), Err(PackageError::UnexpectedOutput { .. })));
         for evil in ["-alph", "../al", "alph*"] {
             let evil = UPGRADE.replace(" alpha ", &format!(" {evil} "));
-            assert!(matches!(parse(&evil), Err(PackageError::Output { .. })), "{evil}");
+            assert!(matches!(parse(&evil), Err(PackageError::UnexpectedOutput { .. })), "{evil}");
         }
         let cut = UPGRADE.replace(" alpha   ", " alpha\n        ");
-        assert!(matches!(parse(&cut), Err(PackageError::Output { .. })), "{cut}");
+        assert!(matches!(parse(&cut), Err(PackageError::UnexpectedOutput { .. })), "{cut}");
     }
 }

@@ -10,23 +10,23 @@ use super::error::SnapshotError;
 use crate::durable;
 
 /// The file that GRUB itself writes at each boot. It is left out of the digest of `/boot`.
-const OF_THE_LOADER: &str = "grubenv";
+const GRUB_ENV_FILE: &str = "grubenv";
 
 /// Returns one SHA-256 over the paths and contents of all files below a directory.
-pub(super) fn digest(folder: &Path) -> Result<String, SnapshotError> {
-    let (mut entries, mut open) = (Vec::new(), vec![folder.to_owned()]);
-    while let Some(path) = open.pop() {
+pub(super) fn hash_tree(dir: &Path) -> Result<String, SnapshotError> {
+    let (mut entries, mut pending) = (Vec::new(), vec![dir.to_owned()]);
+    while let Some(path) = pending.pop() {
         let meta = fs::symlink_metadata(&path).map_err(SnapshotError::io("examine", &path))?;
         let content = if meta.is_dir() {
             let inside = fs::read_dir(&path).map_err(SnapshotError::io("read", &path))?;
             for entry in inside {
-                open.push(entry.map_err(SnapshotError::io("read", &path))?.path());
+                pending.push(entry.map_err(SnapshotError::io("read", &path))?.path());
             }
             continue;
         } else if meta.is_symlink() {
             let target = fs::read_link(&path).map_err(SnapshotError::io("read", &path))?;
             hex(target.as_os_str().as_bytes())
-        } else if path.ends_with(OF_THE_LOADER) {
+        } else if path.ends_with(GRUB_ENV_FILE) {
             continue;
         } else if meta.is_file() {
             durable::digest(&path).map_err(SnapshotError::io("read", &path))?.0
@@ -36,14 +36,14 @@ pub(super) fn digest(folder: &Path) -> Result<String, SnapshotError> {
         entries.push((path, content));
     }
     entries.sort();
-    let mut all = Sha256::new();
+    let mut hasher = Sha256::new();
     for (path, content) in entries {
-        all.update(path.as_os_str().as_bytes());
-        all.update([0]);
-        all.update(content.as_bytes());
-        all.update([0]);
+        hasher.update(path.as_os_str().as_bytes());
+        hasher.update([0]);
+        hasher.update(content.as_bytes());
+        hasher.update([0]);
     }
-    Ok(hex(&all.finalize()))
+    Ok(hex(&hasher.finalize()))
 }
 
 #[cfg(test)]
@@ -53,15 +53,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_change_but_the_boot_loaders_own_is_seen() {
+    fn every_change_except_to_grubenv_changes_the_digest() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         fs::create_dir(at("grub")).unwrap();
         fs::write(at("vmlinuz-1"), "kernel").unwrap();
         fs::write(at("grub/grubenv"), "").unwrap();
-        let mut seen = vec![digest(dir.path()).unwrap()];
+        let mut seen = vec![hash_tree(dir.path()).unwrap()];
         fs::write(at("grub/grubenv"), "saved_entry=1").unwrap();
-        assert_eq!(digest(dir.path()).unwrap(), seen[0]);
+        assert_eq!(hash_tree(dir.path()).unwrap(), seen[0]);
         let changes: [&dyn Fn(); 5] = [
             &|| fs::write(at("initrd.img-1"), "initrd").unwrap(),
             &|| fs::write(at("initrd.img-1"), "driver").unwrap(),
@@ -71,10 +71,10 @@ mod tests {
         ];
         for change in changes {
             change();
-            let now = digest(dir.path()).unwrap();
+            let now = hash_tree(dir.path()).unwrap();
             assert!(!seen.contains(&now));
             seen.push(now);
         }
-        assert!(digest(&at("nowhere")).is_err());
+        assert!(hash_tree(&at("nowhere")).is_err());
     }
 }

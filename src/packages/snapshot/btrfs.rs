@@ -7,72 +7,83 @@ use lockkeeper_host::layout::Layout;
 
 use super::{
     super::{PackageError, plans},
-    error::{SnapshotError, Unfit},
+    error::{SnapshotError, SnapshotObstacle},
     nested,
-    subvolume::{Subvolume, mounted},
-    top::{Mode, Top, delete, exchange, number, snapshot},
+    subvolume::{Subvolume, mounted_root_subvolume},
+    top_level::{
+        SnapshotAccess, TopLevelMount, create_snapshot, delete_subvolume, exchange_subvolumes,
+        subvolume_id,
+    },
 };
 
 /// Takes a durable snapshot of the root before a plan is installed. First removes the snapshots of
 /// other plans, unless they may still be needed.
-pub(super) async fn take(
+pub(super) async fn take_snapshot(
     layout: &Layout,
     id: &PlanId,
     root: &Subvolume,
 ) -> Result<(), PackageError> {
-    let top = Top::mount(layout, root)?;
-    prune(layout, &top, id).await?;
-    let before = top.before(id);
-    folder(&top.folder())?;
-    folder(before.parent().unwrap_or(&before))?;
-    snapshot(&top.named(root), &before, Mode::ReadOnly).await?;
+    let top = TopLevelMount::mount(layout, root)?;
+    prune_snapshots(layout, &top, id).await?;
+    let before = top.snapshot_path(id);
+    create_private_dir(&top.snapshots_dir())?;
+    create_private_dir(before.parent().unwrap_or(&before))?;
+    create_snapshot(&top.root_path(root), &before, SnapshotAccess::ReadOnly).await?;
     Ok(top.sync()?)
 }
 
 /// Makes the next boot start a copy of the snapshot. An outer error means that nothing has changed.
 /// An inner error means that the subvolumes were swapped, but the swap could not be synced.
-pub(super) async fn go_back(
+pub(super) async fn roll_back(
     layout: &Layout,
     id: &PlanId,
     root: &Subvolume,
 ) -> Result<Result<(), SnapshotError>, SnapshotError> {
     // If the sync fails, it is unknown which of the two subvolumes the next boot starts.
-    Ok(take_over(layout, id, root).await?.sync())
+    Ok(swap_in_snapshot(layout, id, root).await?.sync())
 }
 
 /// Swaps the root with a writable copy of the snapshot, unless that has been done already.
-async fn take_over(layout: &Layout, id: &PlanId, root: &Subvolume) -> Result<Top, SnapshotError> {
-    let top = Top::mount(layout, &mounted(layout)?)?;
-    let (named, aside) = (top.named(root), top.aside(id));
-    if number(&named).await? != root.id {
-        let done = aside.exists() && number(&aside).await? == root.id;
-        return if done { Ok(top) } else { Err(Unfit::Changed.into()) };
+async fn swap_in_snapshot(
+    layout: &Layout,
+    id: &PlanId,
+    root: &Subvolume,
+) -> Result<TopLevelMount, SnapshotError> {
+    let top = TopLevelMount::mount(layout, &mounted_root_subvolume(layout)?)?;
+    let (root_path, aside) = (top.root_path(root), top.aside_path(id));
+    if subvolume_id(&root_path).await? != root.id {
+        let done = aside.exists() && subvolume_id(&aside).await? == root.id;
+        return if done { Ok(top) } else { Err(SnapshotObstacle::RootChanged.into()) };
     }
     // An interrupted rollback may have left its copy behind.
-    delete(&aside).await?;
-    snapshot(&top.before(id), &aside, Mode::Writable).await?;
-    nested::fill_in(&aside, &named)?;
+    delete_subvolume(&aside).await?;
+    create_snapshot(&top.snapshot_path(id), &aside, SnapshotAccess::Writable).await?;
+    nested::replace_placeholders(&aside, &root_path)?;
     top.sync()?;
-    exchange(&named, &aside)?;
+    exchange_subvolumes(&root_path, &aside)?;
     Ok(top)
 }
 
 /// Removes the subvolumes of all plans that are no longer in use, and any leftovers of the plan
 /// `current`. A failure is only logged, unless it concerns `current`.
-async fn prune(layout: &Layout, top: &Top, keep: &PlanId) -> Result<(), PackageError> {
-    let entries = match fs::read_dir(top.folder()) {
+async fn prune_snapshots(
+    layout: &Layout,
+    top: &TopLevelMount,
+    current: &PlanId,
+) -> Result<(), PackageError> {
+    let entries = match fs::read_dir(top.snapshots_dir()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(SnapshotError::io("read", top.folder()))?,
+        entries => entries.map_err(SnapshotError::io("read", top.snapshots_dir()))?,
     };
     for entry in entries.flatten() {
         let name = entry.file_name();
         let Some(id) = name.to_str().and_then(|name| PlanId::parse(name).ok()) else { continue };
-        if id != *keep && plans::is_needed(layout, &id) {
+        if id != *current && plans::is_in_use(layout, &id) {
             continue;
         }
-        if let Err(error) = remove(top, &id, &entry.path()).await {
+        if let Err(error) = remove_plan_subvolumes(top, &id, &entry.path()).await {
             tracing::warn!("cannot remove the snapshot in {}: {}", name.display(), chain(&error));
-            if id == *keep {
+            if id == *current {
                 return Err(error.into());
             }
         }
@@ -80,18 +91,22 @@ async fn prune(layout: &Layout, top: &Top, keep: &PlanId) -> Result<(), PackageE
     Ok(())
 }
 
-async fn remove(top: &Top, id: &PlanId, folder: &Path) -> Result<(), SnapshotError> {
-    for path in [top.aside(id), top.before(id)] {
+async fn remove_plan_subvolumes(
+    top: &TopLevelMount,
+    id: &PlanId,
+    dir: &Path,
+) -> Result<(), SnapshotError> {
+    for path in [top.aside_path(id), top.snapshot_path(id)] {
         if path.exists() {
-            nested::clear(&path)?;
-            delete(&path).await?;
+            nested::remove_empty_subvolumes(&path)?;
+            delete_subvolume(&path).await?;
         }
     }
-    fs::remove_dir(folder).map_err(SnapshotError::io("remove", folder))
+    fs::remove_dir(dir).map_err(SnapshotError::io("remove", dir))
 }
 
 /// Creates a directory, and any missing parents, that only root may enter.
-fn folder(path: &Path) -> Result<(), SnapshotError> {
+fn create_private_dir(path: &Path) -> Result<(), SnapshotError> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(SnapshotError::io("create", path))
 }

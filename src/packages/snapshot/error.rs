@@ -10,38 +10,38 @@ use lockkeeper_host::command::CommandError;
 pub enum SnapshotError {
     /// The root file system's layout or state does not allow a rollback by snapshot.
     #[error("packages.snapshot cannot be used on this machine: {0}")]
-    Unfit(#[from] Unfit),
+    Obstacle(#[from] SnapshotObstacle),
     /// A btrfs, LVM or ZFS command could not be started, or failed.
     #[error(transparent)]
     Command(#[from] CommandError),
     /// A file system operation failed.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {operation} {path}")]
     Io {
         /// The operation that failed, such as `mount` or `read`.
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         source: io::Error,
     },
     /// The output of `lvs` is not the expected JSON report.
     #[error("cannot parse the report from lvs")]
-    Report(#[source] serde_json::Error),
+    LvsOutput(#[source] serde_json::Error),
     /// A line of output from `zpool get` or `zfs list` cannot be parsed.
     #[error("cannot parse \"{0}\" from ZFS as a dataset")]
-    Dataset(String),
+    ZfsOutput(String),
     /// A plan's state files cannot be read.
     #[error("{0}")]
-    Plan(String),
+    PlanUnreadable(String),
     /// The output of `btrfs` is not a subvolume id.
     #[error("cannot parse \"{0}\" from btrfs as a subvolume id")]
-    Output(String),
+    BtrfsOutput(String),
 }
 
 /// Why a rollback by snapshot would not work correctly on this root file system.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum SnapshotObstacle {
     /// `packages.snapshot` is `"off"`.
     #[error("it is \"off\"")]
-    NotAskedFor,
+    Disabled,
     /// btrfs snapshots are configured, but the root is on another file system type.
     #[error("the root file system is {0}, not btrfs")]
     NotBtrfs(String),
@@ -51,17 +51,17 @@ pub enum Unfit {
     /// The root's file system type does not map one file system to one logical volume, as LVM
     /// snapshots require.
     #[error("the root file system is {0}; it has to be ext4 or xfs")]
-    NotPlain(String),
+    NotExtOrXfs(String),
     #[error("the root is not a thin logical volume")]
     NotThin,
     /// The thin pool is nearly full, and a full pool would stall the root file system.
     #[error(
-        "the thin pool {pool} is too full for a snapshot: {percent} % of its {what} space is used; extend it"
+        "the thin pool {pool} is too full for a snapshot: {percent} % of its {area} space is used; extend it"
     )]
-    Full {
+    PoolFull {
         pool: String,
         /// The part of the pool that is too full: `data` or `metadata`.
-        what: &'static str,
+        area: &'static str,
         /// The percentage in use, as LVM prints it.
         percent: String,
     },
@@ -91,20 +91,20 @@ pub enum Unfit {
     NotBootfs(String),
     /// After a rollback, the old root would be mounted over the restored root.
     #[error("{0} has to have mountpoint=/ and canmount=noauto")]
-    MountedByItself(String),
+    WrongMountProperties(String),
     /// A child dataset of the root would not be rolled back, and would prevent destroying the old
     /// root.
     #[error("{0} is a child of the root dataset; rename it so that it is a sibling")]
-    Below(String),
+    ChildDataset(String),
     /// Another dataset already has the name that the snapshot's clone needs.
     #[error("{0} already exists and is not an unused clone of the snapshot")]
-    InTheWay(String),
+    CloneNameTaken(String),
     /// A dataset that should be destroyed has been booted, is mounted, or now serves another
     /// purpose.
     #[error("{0} is in use, or now serves another purpose")]
     InUse(String),
     #[error("the snapshot does not exist")]
-    Gone,
+    SnapshotMissing,
     /// The root is the top level of its btrfs file system, which cannot be swapped by renaming.
     #[error("the root is the top level of its file system; it has to be a subvolume, such as @")]
     TopLevel,
@@ -124,7 +124,7 @@ pub enum Unfit {
     /// A directory with package files or a package database is on another file system than the
     /// root.
     #[error("{0} is not on the root file system, so it would not be rolled back with it")]
-    Outside(PathBuf),
+    OutsideRoot(PathBuf),
     /// A state directory that must survive a rollback is on the root file system.
     #[error(
         "{0} is on the root file system and would be rolled back with it; mount a separate subvolume or volume \
@@ -144,25 +144,25 @@ pub enum Unfit {
     /// A btrfs snapshot omits nested subvolumes, so they would be empty after a rollback.
     #[error(
         "these subvolumes nested in the root are not empty, and a snapshot leaves them out: {}; move them out \
-            of the root's subvolume, and mount them", list(.0)
+            of the root's subvolume, and mount them", format_paths(.0)
     )]
-    Nested(Vec<PathBuf>),
+    NestedSubvolumes(Vec<PathBuf>),
     /// The root is no longer the subvolume, volume or dataset that the plan was staged on.
     #[error("the root is not the one that the plan was staged on; stage it again")]
-    Changed,
+    RootChanged,
     /// A rollback by snapshot has been made, and takes effect only at the next boot.
     #[error("the machine has to reboot first: it still runs on a root that was rolled back")]
-    LeftBehind,
+    RebootPending,
 }
 
 /// Maximum number of paths that one error message lists.
-const NAMED: usize = 5;
+const MAX_LISTED_PATHS: usize = 5;
 
-fn list(paths: &[PathBuf]) -> String {
+fn format_paths(paths: &[PathBuf]) -> String {
     let mut names: Vec<String> =
-        paths.iter().take(NAMED).map(|path| path.display().to_string()).collect();
-    if paths.len() > NAMED {
-        names.push(format!("and {} more", paths.len() - NAMED));
+        paths.iter().take(MAX_LISTED_PATHS).map(|path| path.display().to_string()).collect();
+    if paths.len() > MAX_LISTED_PATHS {
+        names.push(format!("and {} more", paths.len() - MAX_LISTED_PATHS));
     }
     names.join(", ")
 }
@@ -170,10 +170,10 @@ fn list(paths: &[PathBuf]) -> String {
 impl SnapshotError {
     /// Returns a closure for `map_err` that adds the operation and path to an I/O error.
     pub(super) fn io(
-        what: &'static str,
+        operation: &'static str,
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| Self::Io { what, path, source }
+        move |source| Self::Io { operation, path, source }
     }
 }

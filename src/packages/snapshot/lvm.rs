@@ -2,17 +2,17 @@
 
 use serde::Deserialize;
 
-use super::{error::SnapshotError, outside};
+use super::{device_access, error::SnapshotError};
 
 /// device-mapper's control device. If it is missing, this process is in a sandbox without devices.
-const DOOR: &str = "/dev/mapper/control";
+const CONTROL_DEVICE: &str = "/dev/mapper/control";
 /// The fields that `lvs` is asked to report for each volume.
-const FIELDS: &str = "vg_name,lv_name,lv_uuid,lv_attr,lv_kernel_major,lv_kernel_minor,pool_lv,origin,\
+const LVS_FIELDS: &str = "vg_name,lv_name,lv_uuid,lv_attr,lv_kernel_major,lv_kernel_minor,pool_lv,origin,\
                       thin_id,data_percent,metadata_percent";
 
 /// A logical volume as `lvs` reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(super) struct Shown {
+pub(super) struct LogicalVolume {
     #[serde(rename = "vg_name")]
     pub group: String,
     #[serde(rename = "lv_name")]
@@ -32,14 +32,14 @@ pub(super) struct Shown {
     pub origin: String,
     thin_id: String,
     #[serde(rename = "data_percent")]
-    pub data: String,
+    pub data_percent: String,
     #[serde(rename = "metadata_percent")]
-    pub metadata: String,
+    pub metadata_percent: String,
 }
 
-impl Shown {
+impl LogicalVolume {
     /// Returns the volume's device id in its thin pool, if it is a thin volume.
-    pub(super) fn thin(&self) -> Option<u64> {
+    pub(super) fn thin_device_id(&self) -> Option<u64> {
         self.thin_id.parse().ok()
     }
 
@@ -56,26 +56,27 @@ impl Shown {
 }
 
 #[derive(Deserialize)]
-struct Report {
-    report: Vec<Section>,
+struct LvsReport {
+    report: Vec<LvsReportSection>,
 }
 
 #[derive(Deserialize)]
-struct Section {
+struct LvsReportSection {
     #[serde(default)]
-    lv: Vec<Shown>,
+    lv: Vec<LogicalVolume>,
 }
 
 /// Lists all logical volumes, including hidden ones.
-pub(super) async fn volumes() -> Result<Vec<Shown>, SnapshotError> {
-    parse(&run("lvm", &["lvs", "--all", "--reportformat", "json", "--options", FIELDS]).await?)
+pub(super) async fn list_volumes() -> Result<Vec<LogicalVolume>, SnapshotError> {
+    parse(&run("lvm", &["lvs", "--all", "--reportformat", "json", "--options", LVS_FIELDS]).await?)
 }
 
 /// Parses the JSON report of `lvs`. A volume with several segments has several rows, which agree in
 /// all fields that matter here.
-pub(super) fn parse(text: &str) -> Result<Vec<Shown>, SnapshotError> {
-    let report: Report = serde_json::from_str(text).map_err(SnapshotError::Report)?;
-    let mut volumes: Vec<Shown> = report.report.into_iter().flat_map(|part| part.lv).collect();
+pub(super) fn parse(text: &str) -> Result<Vec<LogicalVolume>, SnapshotError> {
+    let report: LvsReport = serde_json::from_str(text).map_err(SnapshotError::LvsOutput)?;
+    let mut volumes: Vec<LogicalVolume> =
+        report.report.into_iter().flat_map(|part| part.lv).collect();
     for volume in &mut volumes {
         // `lvs` puts the names of hidden volumes in brackets.
         for name in [&mut volume.name, &mut volume.pool, &mut volume.origin] {
@@ -87,14 +88,14 @@ pub(super) fn parse(text: &str) -> Result<Vec<Shown>, SnapshotError> {
 
 /// Asks the kernel which thin device id is behind a block device. LVM's own report is not enough,
 /// because it records a merge as finished only some time after the boot that performed it.
-pub(super) async fn running(major: u32, minor: u32) -> Result<Option<u64>, SnapshotError> {
+pub(super) async fn active_thin_id(major: u32, minor: u32) -> Result<Option<u64>, SnapshotError> {
     let (major, minor) = (major.to_string(), minor.to_string());
-    Ok(thin_of(&run("dmsetup", &["table", "--major", &major, "--minor", &minor]).await?))
+    Ok(parse_thin_id(&run("dmsetup", &["table", "--major", &major, "--minor", &minor]).await?))
 }
 
 /// Parses the thin device id, the last field of a device-mapper table such as `0 4194304 thin 253:2
 /// 1`.
-fn thin_of(table: &str) -> Option<u64> {
+fn parse_thin_id(table: &str) -> Option<u64> {
     let words: Vec<&str> = table.split_whitespace().collect();
     match words[..] {
         [_, _, "thin", _, thin] => thin.parse().ok(),
@@ -104,24 +105,24 @@ fn thin_of(table: &str) -> Option<u64> {
 
 /// Creates a snapshot of a thin volume. The snapshot is excluded from activation, because its file
 /// system has the same UUID as the origin's.
-pub(super) async fn snapshot(of: &str, name: &str) -> Result<(), SnapshotError> {
-    let skip = ["--setactivationskip", "y", "--name", name, of];
+pub(super) async fn create_snapshot(origin: &str, name: &str) -> Result<(), SnapshotError> {
+    let skip = ["--setactivationskip", "y", "--name", name, origin];
     run("lvm", &[&["lvcreate", "--yes", "--quiet", "--snapshot"][..], &skip].concat())
         .await
         .map(drop)
 }
 
 /// Schedules a snapshot to be merged into its origin at the origin's next activation.
-pub(super) async fn merge(snapshot: &str) -> Result<(), SnapshotError> {
+pub(super) async fn merge_snapshot(snapshot: &str) -> Result<(), SnapshotError> {
     run("lvm", &["lvconvert", "--yes", "--quiet", "--merge", snapshot]).await.map(drop)
 }
 
-pub(super) async fn remove(volume: &str) -> Result<(), SnapshotError> {
+pub(super) async fn remove_volume(volume: &str) -> Result<(), SnapshotError> {
     run("lvm", &["lvremove", "--yes", "--quiet", volume]).await.map(drop)
 }
 
 async fn run(program: &str, arguments: &[&str]) -> Result<String, SnapshotError> {
-    outside::run(DOOR, program, arguments).await
+    device_access::run_with_device(CONTROL_DEVICE, program, arguments).await
 }
 
 #[cfg(test)]
@@ -130,29 +131,29 @@ pub(super) mod tests {
 
     /// Returns recorded `lvs` output from before the snapshot. The next three fixtures show the
     /// snapshot taken, its merge awaiting a reboot, and the merge done.
-    pub(in super::super) fn before() -> Vec<Shown> {
+    pub(in super::super) fn before() -> Vec<LogicalVolume> {
         recorded(include_str!("../../../tests/fixtures/lvm/debian-12/before.json"))
     }
 
-    pub(in super::super) fn taken() -> Vec<Shown> {
+    pub(in super::super) fn taken() -> Vec<LogicalVolume> {
         recorded(include_str!("../../../tests/fixtures/lvm/debian-12/taken.json"))
     }
 
-    pub(in super::super) fn merging() -> Vec<Shown> {
+    pub(in super::super) fn merging() -> Vec<LogicalVolume> {
         recorded(include_str!("../../../tests/fixtures/lvm/debian-12/merging.json"))
     }
 
-    pub(in super::super) fn merged() -> Vec<Shown> {
+    pub(in super::super) fn merged() -> Vec<LogicalVolume> {
         recorded(include_str!("../../../tests/fixtures/lvm/debian-12/merged.json"))
     }
 
-    fn recorded(text: &str) -> Vec<Shown> {
+    fn recorded(text: &str) -> Vec<LogicalVolume> {
         parse(text).unwrap()
     }
 
     #[test]
-    fn volumes_are_known_by_their_names_whether_hidden_or_not() {
-        let names = |volumes: Vec<Shown>| -> Vec<String> {
+    fn hidden_volumes_are_listed_by_their_plain_names() {
+        let names = |volumes: Vec<LogicalVolume>| -> Vec<String> {
             volumes.into_iter().map(|volume| volume.name).collect()
         };
         let snapshot = format!("lockkeeper_{}", "ab".repeat(32));
@@ -167,7 +168,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_no_report_is_an_error() {
+    fn malformed_lvs_output_is_an_error() {
         assert!(parse("").is_err());
         assert!(parse("  No volume groups found\n").is_err());
         assert!(parse(r#"{"report":[{"lv":[{"lv_name":"root"}]}]}"#).is_err());
@@ -175,14 +176,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_kernel_tells_which_thin_volume_is_behind_a_device() {
-        assert_eq!(thin_of("0 4194304 thin 253:2 3\n"), Some(3));
+    fn the_thin_id_is_parsed_from_a_device_mapper_table() {
+        assert_eq!(parse_thin_id("0 4194304 thin 253:2 3\n"), Some(3));
         for other in
             ["", "0 204800 linear 254:2 10240\n", "0 6144000 thin-pool 253:0 253:1 128 0 1\n"]
         {
-            assert_eq!(thin_of(other), None, "{other}");
+            assert_eq!(parse_thin_id(other), None, "{other}");
         }
         // An extended thin volume still has one segment, so a table with two is not supported.
-        assert_eq!(thin_of("0 8 thin 253:2 3\n8 8 thin 253:2 3\n"), None);
+        assert_eq!(parse_thin_id("0 8 thin 253:2 3\n8 8 thin 253:2 3\n"), None);
     }
 }

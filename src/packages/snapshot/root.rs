@@ -1,32 +1,32 @@
 //! Identifies the root that a snapshot is taken of: a btrfs subvolume, an LVM thin volume or a ZFS
 //! dataset. This is stored with the plan.
 
-use lockkeeper_config::settings::Snapshot as Choice;
+use lockkeeper_config::settings::SnapshotBackend as Choice;
 use serde::{Deserialize, Serialize};
 
-use super::{dataset::Dataset, subvolume::Subvolume, volume::Volume};
+use super::{dataset::ZfsRoot, subvolume::Subvolume, volume::LvmThinRoot};
 
 /// The identity of the root file system, for each supported kind of snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Root {
+pub enum SnapshotRoot {
     Btrfs(Subvolume),
-    LvmThin(Volume),
-    Zfs(Dataset),
+    LvmThin(LvmThinRoot),
+    Zfs(ZfsRoot),
 }
 
 /// Staging's decision that a snapshot is to be taken before a plan is installed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Arranged {
+pub struct ArrangedSnapshot {
     /// The root file system to take the snapshot of.
-    pub root: Root,
+    pub root: SnapshotRoot,
     /// Whether the snapshot has been taken.
     pub taken: bool,
 }
 
-impl Root {
+impl SnapshotRoot {
     /// Returns the value of `packages.snapshot` that corresponds to this kind of root.
-    pub(super) fn choice(&self) -> Choice {
+    pub(super) fn snapshot_setting(&self) -> Choice {
         match self {
             Self::Btrfs(_) => Choice::Btrfs,
             Self::LvmThin(_) => Choice::LvmThin,
@@ -36,7 +36,7 @@ impl Root {
 
     /// Returns whether both identify the same root, by its id and by the name under which the next
     /// boot finds it.
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub(super) fn is_same_root(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Btrfs(a), Self::Btrfs(b)) => (&a.name, a.id) == (&b.name, b.id),
             (Self::LvmThin(a), Self::LvmThin(b)) => a == b,
@@ -56,11 +56,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        plans::{self, Way},
-        snapshot::gone_back::gone_back,
+        plans::{self, Direction},
+        snapshot::rolled_back::started_rollbacks,
     };
 
-    fn roots() -> [Root; 3] {
+    fn roots() -> [SnapshotRoot; 3] {
         let btrfs = r#"{"name": "@", "id": 256, "source": "/dev/vda1"}"#;
         let thin = r#"{"group": "vg", "volume": "root", "uuid": "abc", "thin": 1}"#;
         let zfs = r#"{"dataset": "rpool/ROOT/debian", "guid": 7}"#;
@@ -68,38 +68,41 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_down_tells_the_kinds_apart() {
+    fn each_kind_of_root_round_trips_through_json() {
         let roots = roots();
-        let choices = roots.each_ref().map(Root::choice);
+        let choices = roots.each_ref().map(SnapshotRoot::snapshot_setting);
         assert_eq!(choices, [Choice::Btrfs, Choice::LvmThin, Choice::Zfs]);
         for (i, a) in roots.iter().enumerate() {
             let text = serde_json::to_string(a).unwrap();
-            assert_eq!(serde_json::from_str::<Root>(&text).unwrap(), *a);
+            assert_eq!(serde_json::from_str::<SnapshotRoot>(&text).unwrap(), *a);
             for (j, b) in roots.iter().enumerate() {
-                assert_eq!(a.is(b), i == j);
+                assert_eq!(a.is_same_root(b), i == j);
             }
         }
     }
 
     #[test]
-    fn only_plans_that_were_gone_back_from_and_had_a_snapshot_count() {
+    fn started_rollbacks_lists_only_rolled_back_plans_with_a_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::system(dir.path());
-        assert_eq!(gone_back(&layout).unwrap(), []);
+        assert_eq!(started_rollbacks(&layout).unwrap(), []);
         let [_, root, _] = roots();
         let plan = |letters: &str, taken, attempts| {
             let id = PlanId::parse(&letters.repeat(32)).unwrap();
-            fs::create_dir_all(layout.plan(&id)).unwrap();
-            let arranged = Arranged { root: root.clone(), taken };
+            fs::create_dir_all(layout.plan_dir(&id)).unwrap();
+            let arranged = ArrangedSnapshot { root: root.clone(), taken };
             plans::set_snapshot(&layout, &id, &arranged).unwrap();
-            plans::count_attempts(&layout, &id, Way::Back, attempts).unwrap();
+            plans::set_attempts(&layout, &id, Direction::Rollback, attempts).unwrap();
             id
         };
         plan("aa", true, 0);
         plan("bb", false, 1);
-        let gone = plan("cc", true, 1);
-        assert_eq!(gone_back(&layout).unwrap(), [(gone.clone(), root.clone())]);
-        fs::write(layout.plan(&gone).join("snapshot.json"), "{").unwrap();
-        assert!(gone_back(&layout).is_err(), "an unreadable snapshot.json must be an error");
+        let rolled_back_id = plan("cc", true, 1);
+        assert_eq!(started_rollbacks(&layout).unwrap(), [(rolled_back_id.clone(), root.clone())]);
+        fs::write(layout.plan_dir(&rolled_back_id).join("snapshot.json"), "{").unwrap();
+        assert!(
+            started_rollbacks(&layout).is_err(),
+            "an unreadable snapshot.json must be an error"
+        );
     }
 }

@@ -14,13 +14,13 @@ use lockkeeper_host::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::error::{SnapshotError, Unfit};
+use super::error::{SnapshotError, SnapshotObstacle};
 
 /// The directory, in the top level of the btrfs file system, that holds snapshots and rolled-back
 /// roots.
-pub(super) const FOLDER: &str = ".lockkeeper";
+pub(super) const SNAPSHOTS_DIR: &str = ".lockkeeper";
 /// The mount table of this process (`proc_pid_mountinfo(5)`).
-const MOUNTS: &str = "/proc/self/mountinfo";
+const MOUNTINFO_PATH: &str = "/proc/self/mountinfo";
 
 /// The btrfs subvolume that is mounted as the root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,71 +34,82 @@ pub struct Subvolume {
 }
 
 /// Returns the btrfs subvolume that is currently mounted as the root.
-pub(super) fn mounted(layout: &Layout) -> Result<Subvolume, SnapshotError> {
-    let table = fs::read_to_string(MOUNTS).map_err(SnapshotError::io("read", MOUNTS))?;
-    Ok(find(&table, layout.root())?)
+pub(super) fn mounted_root_subvolume(layout: &Layout) -> Result<Subvolume, SnapshotError> {
+    let table =
+        fs::read_to_string(MOUNTINFO_PATH).map_err(SnapshotError::io("read", MOUNTINFO_PATH))?;
+    Ok(find_subvolume(&table, layout.root())?)
 }
 
 /// Implements [`super::rollback_awaiting_reboot`] for btrfs.
-pub(super) fn left_behind(layout: &Layout) -> Result<Option<String>, SnapshotError> {
-    match mounted(layout) {
-        Ok(root) => Ok(root.left_by()),
-        Err(SnapshotError::Unfit(_)) => Ok(None),
+pub(super) fn rollback_awaiting_reboot(layout: &Layout) -> Result<Option<String>, SnapshotError> {
+    match mounted_root_subvolume(layout) {
+        Ok(root) => Ok(root.rolled_back_plan()),
+        Err(SnapshotError::Obstacle(_)) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// Returns the type of the root file system, such as `ext4`.
-pub(super) fn kind(layout: &Layout) -> Result<String, SnapshotError> {
-    let table = fs::read_to_string(MOUNTS).map_err(SnapshotError::io("read", MOUNTS))?;
-    Ok(mount(&table, layout.root())?.kind)
+pub(super) fn root_fs_type(layout: &Layout) -> Result<String, SnapshotError> {
+    let table =
+        fs::read_to_string(MOUNTINFO_PATH).map_err(SnapshotError::io("read", MOUNTINFO_PATH))?;
+    Ok(find_mount(&table, layout.root())?.fs_type)
 }
 
 /// Returns the root's mount source: a device, or a ZFS dataset name.
-pub(super) fn source(layout: &Layout) -> Result<PathBuf, SnapshotError> {
-    let table = fs::read_to_string(MOUNTS).map_err(SnapshotError::io("read", MOUNTS))?;
-    Ok(mount(&table, layout.root())?.source)
+pub(super) fn root_mount_source(layout: &Layout) -> Result<PathBuf, SnapshotError> {
+    let table =
+        fs::read_to_string(MOUNTINFO_PATH).map_err(SnapshotError::io("read", MOUNTINFO_PATH))?;
+    Ok(find_mount(&table, layout.root())?.source)
 }
 
 /// Returns all mount points that this process sees.
-pub(super) fn places() -> Result<BTreeSet<PathBuf>, SnapshotError> {
-    let table = fs::read_to_string(MOUNTS).map_err(SnapshotError::io("read", MOUNTS))?;
-    Ok(mounts::all(&table).map(|mount| mount.place).collect())
+pub(super) fn list_mount_points() -> Result<BTreeSet<PathBuf>, SnapshotError> {
+    let table =
+        fs::read_to_string(MOUNTINFO_PATH).map_err(SnapshotError::io("read", MOUNTINFO_PATH))?;
+    Ok(mounts::parse_table(&table).map(|mount| mount.mount_point).collect())
 }
 
 impl Subvolume {
     /// If a rollback has moved this subvolume aside, returns the short id of the plan that was
     /// rolled back.
-    pub(super) fn left_by(&self) -> Option<String> {
-        let rest = Path::new(&self.name).strip_prefix(FOLDER).ok()?;
+    pub(super) fn rolled_back_plan(&self) -> Option<String> {
+        let rest = Path::new(&self.name).strip_prefix(SNAPSHOTS_DIR).ok()?;
         let plan = rest.iter().next().unwrap_or_default().to_string_lossy().into_owned();
         Some(PlanId::parse(&plan).map_or(plan, |id| id.short().to_owned()))
     }
 }
 
-fn mount(table: &str, place: &Path) -> Result<Mount, Unfit> {
-    mounts::all(table).rfind(|mount| mount.place == place).ok_or(Unfit::NotMounted)
+fn find_mount(table: &str, mount_point: &Path) -> Result<Mount, SnapshotObstacle> {
+    mounts::parse_table(table)
+        .rfind(|mount| mount.mount_point == mount_point)
+        .ok_or(SnapshotObstacle::NotMounted)
 }
 
 /// Finds the btrfs subvolume that is mounted at `mount_point` in a mount table.
-fn find(table: &str, place: &Path) -> Result<Subvolume, Unfit> {
-    let mount = mount(table, place)?;
-    if mount.kind != "btrfs" {
-        return Err(Unfit::NotBtrfs(mount.kind));
+fn find_subvolume(table: &str, mount_point: &Path) -> Result<Subvolume, SnapshotObstacle> {
+    let mount = find_mount(table, mount_point)?;
+    if mount.fs_type != "btrfs" {
+        return Err(SnapshotObstacle::NotBtrfs(mount.fs_type));
     }
-    let name = mount.root.strip_prefix("/").ok().and_then(Path::to_str).ok_or(Unfit::NotMounted)?;
+    let name = mount
+        .root
+        .strip_prefix("/")
+        .ok()
+        .and_then(Path::to_str)
+        .ok_or(SnapshotObstacle::NotMounted)?;
     if name.is_empty() {
-        return Err(Unfit::TopLevel);
+        return Err(SnapshotObstacle::TopLevel);
     }
     let id = mount.options.split(',').find_map(|option| option.strip_prefix("subvolid="));
-    let id = id.and_then(|id| id.parse().ok()).ok_or(Unfit::NotMounted)?;
+    let id = id.and_then(|id| id.parse().ok()).ok_or(SnapshotObstacle::NotMounted)?;
     Ok(Subvolume { name: name.to_owned(), id, source: mount.source })
 }
 
 /// Checks that the next boot takes both the kernel and the root from the subvolume that is then
 /// called `name`. The kernel command line shows where the boot loader found the kernel, and how the
 /// root is selected.
-pub(super) fn starts_by_name(cmdline: &str, name: &str) -> Result<(), Unfit> {
+pub(super) fn require_boot_by_name(cmdline: &str, name: &str) -> Result<(), SnapshotObstacle> {
     let values = |key: &'static str| {
         cmdline.split_whitespace().filter_map(move |word| word.strip_prefix(key))
     };
@@ -106,7 +117,7 @@ pub(super) fn starts_by_name(cmdline: &str, name: &str) -> Result<(), Unfit> {
     let named = flags.iter().filter_map(|flag| flag.strip_prefix("subvol="));
     let by_name = named.map(|path| path.trim_matches('/')).next_back() == Some(name);
     if !by_name || flags.iter().any(|flag| flag.starts_with("subvolid=")) {
-        return Err(Unfit::NotByName(name.to_owned()));
+        return Err(SnapshotObstacle::NotByName(name.to_owned()));
     }
     let boot = PathBuf::from(format!("/{name}/boot"));
     // GRUB may put the device in front: (hd0,gpt2)/@/boot/vmlinuz
@@ -114,7 +125,7 @@ pub(super) fn starts_by_name(cmdline: &str, name: &str) -> Result<(), Unfit> {
     if values("BOOT_IMAGE=").any(|image| path(image).starts_with(&boot)) {
         return Ok(());
     }
-    Err(Unfit::KernelOutside(name.to_owned()))
+    Err(SnapshotObstacle::KernelOutside(name.to_owned()))
 }
 
 #[cfg(test)]
@@ -130,29 +141,32 @@ mod tests {
 ";
 
     #[test]
-    fn the_root_is_the_mount_that_is_seen_there() {
+    fn the_topmost_mount_at_a_path_is_used() {
         let root = Subvolume { name: "@".into(), id: 256, source: "/dev/sda2".into() };
-        assert_eq!(find(TABLE, Path::new("/")), Ok(root));
+        assert_eq!(find_subvolume(TABLE, Path::new("/")), Ok(root));
         let root = Subvolume { name: "a b".into(), id: 300, source: "/dev/sdb".into() };
-        assert_eq!(find(TABLE, Path::new("/x\\y")), Ok(root));
-        assert_eq!(find(TABLE, Path::new("/data")), Err(Unfit::TopLevel));
-        assert_eq!(find(TABLE, Path::new("/dev")), Err(Unfit::NotBtrfs("devtmpfs".into())));
-        assert_eq!(find(TABLE, Path::new("/nowhere")), Err(Unfit::NotMounted));
+        assert_eq!(find_subvolume(TABLE, Path::new("/x\\y")), Ok(root));
+        assert_eq!(find_subvolume(TABLE, Path::new("/data")), Err(SnapshotObstacle::TopLevel));
+        assert_eq!(
+            find_subvolume(TABLE, Path::new("/dev")),
+            Err(SnapshotObstacle::NotBtrfs("devtmpfs".into()))
+        );
+        assert_eq!(find_subvolume(TABLE, Path::new("/nowhere")), Err(SnapshotObstacle::NotMounted));
     }
 
     #[test]
-    fn a_root_that_was_gone_back_from_is_known_by_where_it_lies() {
+    fn a_rolled_back_root_is_recognized_by_its_subvolume_path() {
         let id = "ab".repeat(32);
-        let left = TABLE.replace("/@ /", &format!("/.lockkeeper/{id}/aside /"));
-        let left = find(&left, Path::new("/")).unwrap().left_by();
-        assert_eq!(left.as_deref(), Some("abababababab"));
-        assert_eq!(find(TABLE, Path::new("/")).unwrap().left_by(), None);
+        let table = TABLE.replace("/@ /", &format!("/.lockkeeper/{id}/aside /"));
+        let plan = find_subvolume(&table, Path::new("/")).unwrap().rolled_back_plan();
+        assert_eq!(plan.as_deref(), Some("abababababab"));
+        assert_eq!(find_subvolume(TABLE, Path::new("/")).unwrap().rolled_back_plan(), None);
     }
 
     #[test]
-    fn only_a_boot_that_goes_by_the_name_all_the_way_can_be_gone_back_to() {
-        let by_name = || Unfit::NotByName("@".to_owned());
-        let outside = || Unfit::KernelOutside("@".to_owned());
+    fn kernel_and_root_must_both_be_selected_by_subvolume_name() {
+        let by_name = || SnapshotObstacle::NotByName("@".to_owned());
+        let outside = || SnapshotObstacle::KernelOutside("@".to_owned());
         for (cmdline, expected) in [
             ("BOOT_IMAGE=/@/boot/vmlinuz-6.1 root=UUID=1 ro rootflags=subvol=@ quiet", Ok(())),
             ("BOOT_IMAGE=(hd0,gpt2)/@/boot/vmlinuz root=x rootflags=noatime,subvol=/@", Ok(())),
@@ -165,7 +179,7 @@ mod tests {
             ("BOOT_IMAGE=none rootflags=subvol=@", Err(outside())),
             ("rootflags=subvol=@", Err(outside())),
         ] {
-            assert_eq!(starts_by_name(cmdline, "@"), expected, "{cmdline}");
+            assert_eq!(require_boot_by_name(cmdline, "@"), expected, "{cmdline}");
         }
     }
 }

@@ -4,8 +4,8 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
-use lockkeeper_core::channel::{archive::Archive, pins::Pin, release::Urgency};
-use lockkeeper_publish::Whose;
+use lockkeeper_core::channel::{archive::Archive, pins::ImagePin, release::Urgency};
+use lockkeeper_publish::KeyRole;
 use semver::{Version, VersionReq};
 
 use crate::values::duration;
@@ -39,7 +39,7 @@ pub enum ChannelCommand {
     /// Print this machine's installed packages as JSON, for use with `add --set`.
     Set,
     /// Add a new release to a channel.
-    Add(Box<AddArgs>),
+    Add(Box<AddReleaseArgs>),
     /// Copy a release from one channel to another, with the same conditions.
     Promote {
         /// Version of the release.
@@ -53,7 +53,7 @@ pub enum ChannelCommand {
         to: String,
         /// Rollout schedule in the destination channel.
         #[command(flatten)]
-        pace: PaceArgs,
+        pace: RolloutScheduleArgs,
     },
     /// Pause or resume a rollout, or set the share of machines that it reaches.
     Rollout {
@@ -101,7 +101,7 @@ pub enum ChannelCommand {
     RenewRoot {
         /// Generate new keys for this role (repeatable).
         #[arg(long, value_enum, value_name = "ROLE")]
-        replace: Vec<WhoseArg>,
+        replace: Vec<KeyRoleArg>,
         /// File with a root key that is not in the channel directory (repeatable).
         #[arg(long, value_name = "FILE")]
         key: Vec<PathBuf>,
@@ -135,7 +135,7 @@ pub enum ChannelCommand {
 
 /// Arguments of `channel add`.
 #[derive(Debug, Args)]
-pub struct AddArgs {
+pub struct AddReleaseArgs {
     /// Version of the new release, as a semantic version (semver.org).
     #[arg(value_name = "VERSION")]
     pub release: Version,
@@ -144,7 +144,7 @@ pub struct AddArgs {
     pub channel: String,
     /// The packages or the image that the release consists of.
     #[command(flatten)]
-    pub source: SetSource,
+    pub source: ReleaseContentArgs,
     /// Package archive that nodes use in addition to their own, such as a snapshot, as a line of
     /// sources.list(5) (repeatable).
     #[arg(long = "archive", value_name = "LINE", value_parser = Archive::parse)]
@@ -158,10 +158,10 @@ pub struct AddArgs {
     pub image_version: Option<String>,
     /// Pin a container image to a digest (repeatable); no other image is then pulled.
     #[arg(long = "container", value_name = "NAME:TAG@sha256:DIGEST")]
-    pub images: Vec<Pin>,
+    pub images: Vec<ImagePin>,
     /// Rollout schedule of the release.
     #[command(flatten)]
-    pub pace: PaceArgs,
+    pub pace: RolloutScheduleArgs,
     /// Release notes, or a link to them.
     #[arg(long, default_value = "")]
     pub notes: String,
@@ -189,7 +189,7 @@ pub struct AddArgs {
 /// Options that give the contents of a release: package lists, an image, or both.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
-pub struct SetSource {
+pub struct ReleaseContentArgs {
     /// File with the output of `rebootctl channel set` (repeatable, one for each system).
     #[arg(long = "set", value_name = "FILE")]
     pub files: Vec<PathBuf>,
@@ -203,7 +203,7 @@ pub struct SetSource {
 
 /// Options that schedule the gradual rollout of a release.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct PaceArgs {
+pub struct RolloutScheduleArgs {
     /// How long the rollout takes to reach all machines ("24h"; default: at once).
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "0s")]
     pub over: Duration,
@@ -216,21 +216,21 @@ pub struct PaceArgs {
 #[derive(Debug, Subcommand)]
 pub enum RolloutChange {
     /// Pause the rollout at its current share of machines.
-    Pause(Which),
+    Pause(ChannelReleaseArgs),
     /// Continue the rollout from its current share of machines.
     Resume {
         /// The channel and the release.
         #[command(flatten)]
-        which: Which,
+        which: ChannelReleaseArgs,
         /// Schedule for the rest of the rollout.
         #[command(flatten)]
-        pace: PaceArgs,
+        pace: RolloutScheduleArgs,
     },
     /// Offer the release to a fixed share of the machines.
     Set {
         /// The channel and the release.
         #[command(flatten)]
-        which: Which,
+        which: ChannelReleaseArgs,
         /// Percentage of the nodes, from 0 to 100.
         #[arg(value_name = "PERCENT")]
         percent: f64,
@@ -239,7 +239,7 @@ pub enum RolloutChange {
 
 /// Arguments that identify a release in a channel.
 #[derive(Debug, Args)]
-pub struct Which {
+pub struct ChannelReleaseArgs {
     /// Name of the channel.
     pub channel: String,
     /// Version of the release.
@@ -273,7 +273,7 @@ impl From<UrgencyArg> for Urgency {
 
 /// The values of `renew-root --replace`: the roles whose signing keys can be rotated.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum WhoseArg {
+pub enum KeyRoleArg {
     /// The root keys, which sign new roots.
     Root,
     /// The key that signs releases.
@@ -282,12 +282,12 @@ pub enum WhoseArg {
     Online,
 }
 
-impl From<WhoseArg> for Whose {
-    fn from(whose: WhoseArg) -> Self {
-        match whose {
-            WhoseArg::Root => Self::Root,
-            WhoseArg::Release => Self::Release,
-            WhoseArg::Online => Self::Online,
+impl From<KeyRoleArg> for KeyRole {
+    fn from(role: KeyRoleArg) -> Self {
+        match role {
+            KeyRoleArg::Root => Self::Root,
+            KeyRoleArg::Release => Self::Release,
+            KeyRoleArg::Online => Self::Online,
         }
     }
 }

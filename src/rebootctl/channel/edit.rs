@@ -6,42 +6,48 @@ use std::{fs, path::Path};
 use jiff::Timestamp;
 use lockkeeper_core::channel::{
     archive::Archive,
-    edit::{EditError, Pace},
-    listing::{Listing, Offer},
-    release::{Release, Set},
+    edit::{EditError, RolloutSchedule},
+    listing::{ChannelListing, ReleaseOffer},
+    release::{Release, ReleaseSet},
     rollout::Rollout,
 };
-use lockkeeper_packages::this_system;
-use lockkeeper_publish::Publisher;
+use lockkeeper_packages::distribution_and_arch;
+use lockkeeper_publish::ChannelPublisher;
 use semver::Version;
 use serde_json::json;
 
 use super::{
-    args::{AddArgs, PaceArgs, RolloutChange, SetSource, Which},
-    common::{open, say, this_machine},
+    args::{
+        AddReleaseArgs, ChannelReleaseArgs, ReleaseContentArgs, RolloutChange, RolloutScheduleArgs,
+    },
+    common::{installed_release_set, open_publisher, print_result},
 };
-use crate::{error::CliError, output::Output};
+use crate::{error::CliError, output::OutputFormat};
 
-impl PaceArgs {
-    fn pace(self, now: Timestamp) -> Pace {
-        Pace { start: self.start.unwrap_or(now), over: self.over }
+impl RolloutScheduleArgs {
+    fn to_schedule(self, now: Timestamp) -> RolloutSchedule {
+        RolloutSchedule { start: self.start.unwrap_or(now), duration: self.over }
     }
 
-    fn rollout(self, now: Timestamp) -> Rollout {
+    fn to_rollout(self, now: Timestamp) -> Rollout {
         if self.over.is_zero() && self.start.is_none() {
-            Rollout::EVERYBODY
+            Rollout::ALL_NODES
         } else {
-            self.pace(now).rollout(0.0)
+            self.to_schedule(now).rollout(0.0)
         }
     }
 }
 
-pub(super) async fn add(folder: &Path, args: AddArgs, now: Timestamp) -> Result<u8, CliError> {
-    let mut publisher = open(folder)?;
+pub(super) async fn add_release(
+    dir: &Path,
+    args: AddReleaseArgs,
+    now: Timestamp,
+) -> Result<u8, CliError> {
+    let mut publisher = open_publisher(dir)?;
     let mut listing = publisher.listing(&args.channel)?;
     let version = args.release;
-    let mut sets = sets(&args.source, &args.archives).await?;
-    let mut offer = Offer::new(version.clone(), args.pace.rollout(now));
+    let mut sets = load_release_sets(&args.source, &args.archives).await?;
+    let mut offer = ReleaseOffer::new(version.clone(), args.pace.to_rollout(now));
     offer.barrier = args.barrier;
     offer.dead_end = args.dead_end;
     offer.from = args.from;
@@ -51,12 +57,13 @@ pub(super) async fn add(folder: &Path, args: AddArgs, now: Timestamp) -> Result<
     if let Some(file) = &args.source.image {
         // Importing an image is slow, so check for a version conflict first.
         if publisher.release(&version)?.is_some() {
-            let said = format!("release {version} already exists, and releases cannot be changed");
-            return Err(CliError::Failed(said));
+            let message =
+                format!("release {version} already exists, and releases cannot be changed");
+            return Err(CliError::Failed(message));
         }
-        let called = args.image_version.unwrap_or_else(|| version.to_string());
-        let set = set_for(&mut sets, args.image_for.as_deref()).await?;
-        set.image = Some(publisher.put_image(file, &called)?);
+        let image_version = args.image_version.unwrap_or_else(|| version.to_string());
+        let set = find_or_add_image_set(&mut sets, args.image_for.as_deref()).await?;
+        set.image = Some(publisher.put_image(file, &image_version)?);
     }
     let mut release = Release::new(version.clone(), now, sets);
     release.notes = args.notes;
@@ -64,11 +71,11 @@ pub(super) async fn add(folder: &Path, args: AddArgs, now: Timestamp) -> Result<
     release.images = Some(args.images).filter(|images| !images.is_empty());
     let count: usize = release.sets.iter().map(|set| set.packages.len()).sum();
     let image = if args.source.image.is_some() { " and an image" } else { "" };
-    let systems: Vec<String> = release.sets.iter().map(Set::system).collect();
+    let systems: Vec<String> = release.sets.iter().map(ReleaseSet::system_name).collect();
     publisher.put_release(&release)?;
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
-    say(&format!(
+    print_result(&format!(
         "release {version} is in {}: {count} packages{image} for {}; publish the channel\n",
         args.channel,
         systems.join(", ")
@@ -77,48 +84,56 @@ pub(super) async fn add(folder: &Path, args: AddArgs, now: Timestamp) -> Result<
 
 /// Returns the release set of the system that an image is built for, and adds an empty set if there
 /// is none yet.
-async fn set_for<'a>(
-    sets: &'a mut Vec<Set>,
+async fn find_or_add_image_set<'a>(
+    sets: &'a mut Vec<ReleaseSet>,
     system: Option<&str>,
-) -> Result<&'a mut Set, CliError> {
+) -> Result<&'a mut ReleaseSet, CliError> {
     let (id, codename, arch) = match (system, sets.as_slice()) {
         (Some(system), _) => {
             let words: Vec<&str> = system.split_whitespace().collect();
             let [id, codename, arch] = words[..] else {
-                let said = format!("{system:?} is not a valid system: use the form \"debian bookworm amd64\"");
-                return Err(CliError::Failed(said));
+                let message = format!(
+                    "{system:?} is not a valid system: use the form \"debian bookworm amd64\""
+                );
+                return Err(CliError::Failed(message));
             };
             (id.to_owned(), codename.to_owned(), arch.to_owned())
         }
         (None, [set]) => (set.distribution.clone(), set.codename.clone(), set.arch.clone()),
         (None, []) => {
-            let found = this_system().await.map_err(|error| CliError::failed(&error))?;
+            let found =
+                distribution_and_arch().await.map_err(|error| CliError::from_error(&error))?;
             (found.0.id, found.0.codename, found.1)
         }
         (None, _) => {
-            let said = "the release has several systems: select the image's system with --image-for";
-            return Err(CliError::Failed(said.to_owned()));
+            let message =
+                "the release has several systems: select the image's system with --image-for";
+            return Err(CliError::Failed(message.to_owned()));
         }
     };
-    let is_it = |set: &Set| set.distribution == id && set.codename == codename && set.arch == arch;
-    let at = sets.iter().position(is_it).unwrap_or_else(|| {
+    let is_same_system =
+        |set: &ReleaseSet| set.distribution == id && set.codename == codename && set.arch == arch;
+    let index = sets.iter().position(is_same_system).unwrap_or_else(|| {
         let (distribution, archives, packages) = (id.clone(), Vec::new(), Vec::new());
         let (codename, arch) = (codename.clone(), arch.clone());
-        sets.push(Set { distribution, codename, arch, archives, packages, image: None });
+        sets.push(ReleaseSet { distribution, codename, arch, archives, packages, image: None });
         sets.len() - 1
     });
-    Ok(&mut sets[at])
+    Ok(&mut sets[index])
 }
 
-async fn sets(source: &SetSource, archives: &[Archive]) -> Result<Vec<Set>, CliError> {
-    let mut sets: Vec<Set> = Vec::new();
+async fn load_release_sets(
+    source: &ReleaseContentArgs,
+    archives: &[Archive],
+) -> Result<Vec<ReleaseSet>, CliError> {
+    let mut sets: Vec<ReleaseSet> = Vec::new();
     for file in &source.files {
-        let failed = |said: String| CliError::Failed(format!("{}: {said}", file.display()));
+        let failed = |message: String| CliError::Failed(format!("{}: {message}", file.display()));
         let text = fs::read(file).map_err(|error| failed(error.to_string()))?;
         sets.push(serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?);
     }
     if source.from_node {
-        sets.push(this_machine().await?);
+        sets.push(installed_release_set().await?);
     }
     for set in &mut sets {
         set.archives.extend(archives.iter().cloned());
@@ -126,40 +141,40 @@ async fn sets(source: &SetSource, archives: &[Archive]) -> Result<Vec<Set>, CliE
     Ok(sets)
 }
 
-pub(super) async fn promote(
-    folder: &Path,
+pub(super) async fn promote_release(
+    dir: &Path,
     version: &Version,
     (from, to): (&str, &str),
-    pace: PaceArgs,
+    pace: RolloutScheduleArgs,
     now: Timestamp,
 ) -> Result<u8, CliError> {
-    let mut publisher = open(folder)?;
+    let mut publisher = open_publisher(dir)?;
     let source = publisher.listing(from)?;
     let mut listing = publisher.listing(to)?;
-    listing.promote(&source, version, pace.rollout(now))?;
+    listing.promote(&source, version, pace.to_rollout(now))?;
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
-    say(&format!("release {version} is in {to}; publish the channel\n"))
+    print_result(&format!("release {version} is in {to}; publish the channel\n"))
 }
 
-pub(super) async fn rollout(
-    folder: &Path,
+pub(super) async fn change_rollout(
+    dir: &Path,
     change: RolloutChange,
     now: Timestamp,
 ) -> Result<u8, CliError> {
     let (RolloutChange::Pause(which)
     | RolloutChange::Resume { which, .. }
     | RolloutChange::Set { which, .. }) = &change;
-    let Which { channel, release: version } = which;
-    let mut publisher = open(folder)?;
+    let ChannelReleaseArgs { channel, release: version } = which;
+    let mut publisher = open_publisher(dir)?;
     let mut listing = publisher.listing(channel)?;
-    let said = match &change {
+    let message = match &change {
         RolloutChange::Pause(_) => {
             let share = listing.pause(version, now)?;
             format!("{version} stays at {:.1} % of {channel}", share * 100.0)
         }
         RolloutChange::Resume { pace, .. } => {
-            let share = listing.resume(version, pace.pace(now))?;
+            let share = listing.resume(version, pace.to_schedule(now))?;
             format!("{version} continues from {:.1} % of {channel}", share * 100.0)
         }
         RolloutChange::Set { percent, .. } => {
@@ -169,67 +184,70 @@ pub(super) async fn rollout(
     };
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
-    say(&format!("{said}; publish the channel\n"))
+    print_result(&format!("{message}; publish the channel\n"))
 }
 
-pub(super) async fn recall(
-    folder: &Path,
+pub(super) async fn recall_release(
+    dir: &Path,
     version: &Version,
     why: &str,
     back_to: Option<&Version>,
     only: Option<&str>,
     now: Timestamp,
 ) -> Result<u8, CliError> {
-    let mut staying = Vec::new();
-    let change = |listing: &mut Listing| {
-        let there = back_to.filter(|older| only.is_some() || listing.offer(older).is_some());
-        if there.is_none() {
-            staying.push(listing.channel.clone());
+    let mut without_rollback = Vec::new();
+    let change = |listing: &mut ChannelListing| {
+        let rollback_to = back_to.filter(|older| only.is_some() || listing.offer(older).is_some());
+        if rollback_to.is_none() {
+            without_rollback.push(listing.channel.clone());
         }
-        listing.recall(version, why, there, now)
+        listing.recall(version, why, rollback_to, now)
     };
-    let (mut publisher, changed) = change_in(folder, version, only, change)?;
+    let (mut publisher, changed) = edit_listings(dir, version, only, change)?;
     let names = changed.join(", ");
-    let missing = match back_to.filter(|_| !staying.is_empty()) {
-        Some(older) if staying == changed => {
+    let missing = match back_to.filter(|_| !without_rollback.is_empty()) {
+        Some(older) if without_rollback == changed => {
             return Err(CliError::Failed(format!("there is no release {older} in {names}")));
         }
         Some(older) => format!(
             "there is no release {older} in {}: nodes there that run {version} are not rolled back\n",
-            staying.join(", ")
+            without_rollback.join(", ")
         ),
         None => String::new(),
     };
     publisher.commit(now).await?;
-    say(&format!("{version} is recalled from {names}; publish the channel\n{missing}"))
+    print_result(&format!("{version} is recalled from {names}; publish the channel\n{missing}"))
 }
 
 pub(super) async fn lift_barrier(
-    folder: &Path,
+    dir: &Path,
     version: &Version,
     only: Option<&str>,
     now: Timestamp,
 ) -> Result<u8, CliError> {
-    let change = |listing: &mut Listing| listing.lift_barrier(version);
-    let (mut publisher, changed) = change_in(folder, version, only, change)?;
+    let change = |listing: &mut ChannelListing| listing.lift_barrier(version);
+    let (mut publisher, changed) = edit_listings(dir, version, only, change)?;
     publisher.commit(now).await?;
-    say(&format!("{version} is no longer a barrier in {}; publish the channel\n", changed.join(", ")))
+    print_result(&format!(
+        "{version} is no longer a barrier in {}; publish the channel\n",
+        changed.join(", ")
+    ))
 }
 
 /// Applies `change` to each channel that has the release, or to the channel `only`. Returns the
 /// names of the changed channels; nothing is signed yet.
-fn change_in(
-    folder: &Path,
+fn edit_listings(
+    dir: &Path,
     version: &Version,
     only: Option<&str>,
-    mut change: impl FnMut(&mut Listing) -> Result<(), EditError>,
-) -> Result<(Publisher, Vec<String>), CliError> {
-    let mut publisher = open(folder)?;
+    mut change: impl FnMut(&mut ChannelListing) -> Result<(), EditError>,
+) -> Result<(ChannelPublisher, Vec<String>), CliError> {
+    let mut publisher = open_publisher(dir)?;
     let mut changed = Vec::new();
-    for name in publisher.names() {
+    for name in publisher.channel_names() {
         let mut listing = publisher.listing(&name)?;
-        let asked = only.is_none_or(|only| only == name);
-        if !asked || (only.is_none() && listing.offer(version).is_none()) {
+        let is_selected = only.is_none_or(|only| only == name);
+        if !is_selected || (only.is_none() && listing.offer(version).is_none()) {
             continue;
         }
         change(&mut listing)?;
@@ -237,36 +255,40 @@ fn change_in(
         changed.push(name);
     }
     if changed.is_empty() {
-        let said = match only {
+        let message = match only {
             Some(only) => format!("there is no channel {only:?}"),
             None => format!("no channel has release {version}"),
         };
-        return Err(CliError::Failed(said));
+        return Err(CliError::Failed(message));
     }
     Ok((publisher, changed))
 }
 
-pub(super) fn show(folder: &Path, output: Output, now: Timestamp) -> Result<u8, CliError> {
-    let publisher = open(folder)?;
-    let names = publisher.names();
+pub(super) fn show_channels(
+    dir: &Path,
+    output: OutputFormat,
+    now: Timestamp,
+) -> Result<u8, CliError> {
+    let publisher = open_publisher(dir)?;
+    let names = publisher.channel_names();
     let listings =
         names.iter().map(|name| publisher.listing(name)).collect::<Result<Vec<_>, _>>()?;
-    if output == Output::Json {
+    if output == OutputFormat::Json {
         let text = serde_json::to_string_pretty(&json!({ "channels": listings }));
-        return say(&(text.map_err(std::io::Error::from)? + "\n"));
+        return print_result(&(text.map_err(std::io::Error::from)? + "\n"));
     }
-    let texts: Vec<String> = listings.iter().map(|listing| shown(listing, now)).collect();
-    say(&texts.join("\n"))
+    let texts: Vec<String> = listings.iter().map(|listing| format_listing(listing, now)).collect();
+    print_result(&texts.join("\n"))
 }
 
 /// Formats a channel's releases as text, newest first.
-pub(super) fn shown(listing: &Listing, now: Timestamp) -> String {
+pub(super) fn format_listing(listing: &ChannelListing, now: Timestamp) -> String {
     if listing.releases.is_empty() {
         return format!("{}\n  (no releases)\n", listing.channel);
     }
-    let line = |offer: &Offer| {
+    let line = |offer: &ReleaseOffer| {
         let version = offer.version.to_string();
-        format!("  {version:<20} {}\n", marks(listing, offer, now).join(", "))
+        format!("  {version:<20} {}\n", release_labels(listing, offer, now).join(", "))
     };
     let lines: String = listing.releases.iter().rev().map(line).collect();
     format!("{}\n{lines}", listing.channel)
@@ -274,22 +296,22 @@ pub(super) fn shown(listing: &Listing, now: Timestamp) -> String {
 
 /// Returns the labels shown next to a release: its rollout share or recall, barrier, dead end and
 /// rollback target.
-fn marks(listing: &Listing, offer: &Offer, now: Timestamp) -> Vec<String> {
+fn release_labels(listing: &ChannelListing, offer: &ReleaseOffer, now: Timestamp) -> Vec<String> {
     let share = offer.rollout.share(now);
-    let mut marks = vec![match &offer.recalled {
+    let mut labels = vec![match &offer.recalled {
         Some(why) => format!("recalled: {why}"),
         None if share < 1.0 && matches!(offer.rollout, Rollout::Ramp { .. }) => {
             format!("{:.1} %, rolling out", share * 100.0)
         }
         None => format!("{:.1} %", share * 100.0),
     }];
-    let named = [("barrier", offer.holds()), ("dead end", offer.dead_end.as_deref())];
+    let named = [("barrier", offer.active_barrier()), ("dead end", offer.dead_end.as_deref())];
     let named = named.into_iter().filter_map(|(name, why)| Some((name, why?)));
-    marks.extend(named.map(|(name, why)| format!("{name}: {why}")));
-    if let Some(to) = listing.way_back(offer) {
-        marks.push(format!("nodes that run it roll back to {}", to.version));
+    labels.extend(named.map(|(name, why)| format!("{name}: {why}")));
+    if let Some(to) = listing.rollback_target(offer) {
+        labels.push(format!("nodes that run it roll back to {}", to.version));
     }
-    marks
+    labels
 }
 
 impl From<EditError> for CliError {

@@ -14,82 +14,89 @@ use std::{
 
 use lockkeeper_channel::ChannelError;
 use lockkeeper_host::clock;
-use lockkeeper_publish::{Lifetimes, PublishError, Publisher, Turn};
+use lockkeeper_publish::{ChannelDirLock, ChannelPublisher, PublishError, SignatureLifetimes};
 
 use self::{
     args::{ChannelArgs, ChannelCommand},
-    common::{open, say, this_machine},
+    common::{installed_release_set, open_publisher, print_result},
 };
 use super::error::CliError;
-use crate::output::Output;
+use crate::output::OutputFormat;
 
 /// `channel refresh` warns when the signatures of the releases expire within this time.
-const SOON: Duration = Duration::from_secs(45 * 24 * 60 * 60);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(45 * 24 * 60 * 60);
 
 /// Runs a `rebootctl channel` subcommand.
 pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
-    let folder = args.folder.as_path();
+    let dir = args.folder.as_path();
     // Read-only commands need no directory lock: they see either the old channel or the new one.
-    let reads = matches!(
+    let is_read_only = matches!(
         args.command,
         ChannelCommand::Set
             | ChannelCommand::Show { .. }
             | ChannelCommand::Verify { .. }
             | ChannelCommand::Mirror { .. }
     );
-    let _turn = (!reads).then(|| {
-        Turn::take(folder, || {
-            let folder = folder.display();
-            let _ = writeln!(io::stderr(), "waiting for another command that changes {folder}");
+    let _dir_lock = (!is_read_only).then(|| {
+        ChannelDirLock::acquire(dir, || {
+            let dir = dir.display();
+            let _ = writeln!(io::stderr(), "waiting for another command that changes {dir}");
         })
     });
     let now = clock::wall();
     match args.command {
         ChannelCommand::Init { channels, root_keys, threshold } => {
             let keys = (root_keys, threshold);
-            Publisher::create(folder, &channels, keys, Lifetimes::default(), now).await?;
-            say(&format!(
+            ChannelPublisher::create(dir, &channels, keys, SignatureLifetimes::default(), now)
+                .await?;
+            print_result(&format!(
                 "created {} with the channels {}\n\
                  directory to publish: public/\n\
                  trusted root to install on the nodes: public/metadata/1.root.json\n\
                  keys to move offline: keys/root-*.pem\n",
-                folder.display(),
+                dir.display(),
                 channels.join(", ")
             ))
         }
         ChannelCommand::Set => {
-            let set = this_machine().await?;
-            say(&(serde_json::to_string_pretty(&set).map_err(io::Error::from)? + "\n"))
+            let set = installed_release_set().await?;
+            print_result(&(serde_json::to_string_pretty(&set).map_err(io::Error::from)? + "\n"))
         }
-        ChannelCommand::Add(args) => edit::add(folder, *args, now).await,
+        ChannelCommand::Add(args) => edit::add_release(dir, *args, now).await,
         ChannelCommand::Promote { release, from, to, pace } => {
-            edit::promote(folder, &release, (&from, &to), pace, now).await
+            edit::promote_release(dir, &release, (&from, &to), pace, now).await
         }
-        ChannelCommand::Rollout { change } => edit::rollout(folder, change, now).await,
+        ChannelCommand::Rollout { change } => edit::change_rollout(dir, change, now).await,
         ChannelCommand::Recall { release, reason, back_to, channel } => {
-            edit::recall(folder, &release, &reason, back_to.as_ref(), channel.as_deref(), now).await
+            edit::recall_release(dir, &release, &reason, back_to.as_ref(), channel.as_deref(), now)
+                .await
         }
         ChannelCommand::LiftBarrier { release, channel } => {
-            edit::lift_barrier(folder, &release, channel.as_deref(), now).await
+            edit::lift_barrier(dir, &release, channel.as_deref(), now).await
         }
-        ChannelCommand::Show { json } => edit::show(folder, Output::from_flag(json), now),
+        ChannelCommand::Show { json } => {
+            edit::show_channels(dir, OutputFormat::from_json_flag(json), now)
+        }
         ChannelCommand::Refresh => {
-            let mut publisher = open(folder)?;
+            let mut publisher = open_publisher(dir)?;
             let until = publisher.refresh(now).await?;
-            let soon = until < now + SOON;
+            let expires_soon = until < now + EXPIRY_WARNING_PERIOD;
             let warning = format!(
                 "warning: the releases' signatures expire at {until}: run this command once on the machine \
                     that has keys/release.pem\n"
             );
-            say(&format!("the signatures are renewed; publish the channel\n{}", if soon { &warning } else { "" }))
+            print_result(&format!(
+                "the signatures are renewed; publish the channel\n{}",
+                if expires_soon { &warning } else { "" }
+            ))
         }
         ChannelCommand::RenewRoot { replace, key } => {
             let replace: Vec<_> = replace.into_iter().map(Into::into).collect();
-            let version = open(folder)?.renew_root(&replace, &key, now).await?;
-            say(&format!("root {version} is signed; publish the channel\n"))
+            let version = open_publisher(dir)?.renew_root(&replace, &key, now).await?;
+            print_result(&format!("root {version} is signed; publish the channel\n"))
         }
-        ChannelCommand::Verify { source, root } => source::verify(&source, &root).await,
-        ChannelCommand::Publish { target } => publish::publish(folder, &target).await,
+        ChannelCommand::Verify { source, root } => source::verify_channel(&source, &root).await,
+        ChannelCommand::Publish { target } => publish::publish(dir, &target).await,
         ChannelCommand::Mirror { source, target, root } => {
             source::mirror_to(&source, &target, &root).await
         }
@@ -98,12 +105,12 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
 
 impl From<PublishError> for CliError {
     fn from(error: PublishError) -> Self {
-        Self::failed(&error)
+        Self::from_error(&error)
     }
 }
 
 impl From<ChannelError> for CliError {
     fn from(error: ChannelError) -> Self {
-        Self::failed(&error)
+        Self::from_error(&error)
     }
 }

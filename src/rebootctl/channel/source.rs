@@ -5,61 +5,69 @@ use std::path::Path;
 
 use lockkeeper_channel::{
     ChannelError,
-    client::{Channel, Client},
-    folder::Folder,
+    client::{ChannelClient, VerifiedChannel},
+    directory::DirectoryTransport,
 };
-use lockkeeper_download::remote::{Manners, Remote};
+use lockkeeper_download::remote::{DownloadOptions, MirrorTransport};
 use lockkeeper_host::clock;
-use lockkeeper_publish::mirror::{Copied, mirror};
+use lockkeeper_publish::mirror::{MirrorStats, mirror_channel};
 use url::Url;
 
-use super::{common::say, edit::shown};
+use super::{common::print_result, edit::format_listing};
 use crate::error::CliError;
 
 /// The location of a published channel: an HTTP server or a local directory.
-enum Source {
-    Server(Remote),
-    Folder(Folder),
+enum ChannelLocation {
+    Server(MirrorTransport),
+    Directory(DirectoryTransport),
 }
 
-impl Source {
+impl ChannelLocation {
     fn parse(text: &str) -> Result<Self, CliError> {
         match Url::parse(text) {
             Ok(url) if matches!(url.scheme(), "http" | "https") => {
-                let remote = Remote::new(&[url], None, Manners::default());
+                let remote = MirrorTransport::new(&[url], None, DownloadOptions::default());
                 Ok(Self::Server(remote.map_err(|error| CliError::Failed(error.to_string()))?))
             }
-            _ if Path::new(text).is_dir() => Ok(Self::Folder(Folder::new(Path::new(text)))),
+            _ if Path::new(text).is_dir() => {
+                Ok(Self::Directory(DirectoryTransport::new(Path::new(text))))
+            }
             _ => {
-                let said = format!("{text} is neither an http:// or https:// URL nor a directory");
-                Err(CliError::Failed(said))
+                let message =
+                    format!("{text} is neither an http:// or https:// URL nor a directory");
+                Err(CliError::Failed(message))
             }
         }
     }
 
-    async fn open(self, client: &Client) -> Result<Channel, ChannelError> {
+    async fn open(self, client: &ChannelClient) -> Result<VerifiedChannel, ChannelError> {
         match self {
             Self::Server(remote) => client.open(remote).await,
-            Self::Folder(folder) => client.open(folder).await,
+            Self::Directory(folder) => client.open(folder).await,
         }
     }
 
-    async fn mirror(self, root: &Path, to: &Path) -> Result<(Channel, Copied), ChannelError> {
+    async fn mirror(
+        self,
+        root: &Path,
+        to: &Path,
+    ) -> Result<(VerifiedChannel, MirrorStats), ChannelError> {
         match self {
-            Self::Server(remote) => mirror(remote, root, to).await,
-            Self::Folder(folder) => mirror(folder, root, to).await,
+            Self::Server(remote) => mirror_channel(remote, root, to).await,
+            Self::Directory(folder) => mirror_channel(folder, root, to).await,
         }
     }
 }
 
 /// Downloads and verifies all metadata of a channel, and prints its releases.
-pub(super) async fn verify(source: &str, root: &Path) -> Result<u8, CliError> {
+pub(super) async fn verify_channel(source: &str, root: &Path) -> Result<u8, CliError> {
     // Use a temporary metadata store, so that verification starts from the trusted root alone and
     // leaves no state.
     let store = tempfile::tempdir()?;
-    let channel = Source::parse(source)?.open(&Client::new(root, store.path())).await?;
+    let channel =
+        ChannelLocation::parse(source)?.open(&ChannelClient::new(root, store.path())).await?;
     let mut text = format!("signed until {}\n", channel.expires());
-    for name in channel.names() {
+    for name in channel.channel_names() {
         let listing = channel.listing(&name).await?;
         for offer in &listing.releases {
             let release = channel.release(&offer.version).await?;
@@ -67,13 +75,16 @@ pub(super) async fn verify(source: &str, root: &Path) -> Result<u8, CliError> {
                 channel.index(image).await?;
             }
         }
-        text.push_str(&shown(&listing, clock::wall()));
+        text.push_str(&format_listing(&listing, clock::wall()));
     }
-    say(&text)
+    print_result(&text)
 }
 
 pub(super) async fn mirror_to(source: &str, to: &Path, root: &Path) -> Result<u8, CliError> {
-    let (channel, Copied { new, known }) = Source::parse(source)?.mirror(root, to).await?;
+    let (channel, MirrorStats { downloaded: new, already_present: known }) =
+        ChannelLocation::parse(source)?.mirror(root, to).await?;
     let until = channel.expires();
-    say(&format!("{new} files downloaded, {known} already present; signed until {until}\n"))
+    print_result(&format!(
+        "{new} files downloaded, {known} already present; signed until {until}\n"
+    ))
 }

@@ -6,56 +6,56 @@ use std::{collections::BTreeSet, error::Error, path::Path, time::Duration};
 use lockkeeper_config::{self as config, confd};
 use lockkeeper_core::{
     error::chain,
-    fleet::listed::{self, Listed, Store},
-    template::{Keys, keys::absolute},
+    fleet::balancer_list::{self, BackendList, StoreVersion},
+    template::{TemplateKeys, keys::absolute_key},
     time::backoff,
 };
 use lockkeeper_host::state_file;
-use lockkeeper_lock::etcd::{Access, feed::Feed};
+use lockkeeper_lock::etcd::{EtcdAccess, feed::KeyFeed};
 
-use super::reach;
+use super::connection;
 use crate::{
     args::BalancerArgs,
-    confd::{Delivered, beside, deliver},
+    confd::{ResourceSyncOutcome, hidden_sibling_path, sync_resource},
     error::CliError,
 };
 
 /// Upper limit of the back-off between retries.
-const MOST: Duration = Duration::from_secs(15);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// Updates the files whenever the keys in etcd change, until the process is stopped; with
 /// `--onetime`, only once.
 pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
     let access = if args.endpoint.is_empty() {
-        configured(&args.config_root)?
+        configured_etcd_access(&args.config_root)?
     } else {
-        reach::given(&args.endpoint, &args.credentials)
+        connection::etcd_access(&args.endpoint, &args.credentials)
     };
-    let mut feed = Feed::new(&access);
-    let (mut told, mut tries) = (Vec::new(), 0);
+    let mut feed = KeyFeed::new(&access);
+    let (mut logged, mut tries) = (Vec::new(), 0);
     loop {
-        let troubles = round(args, &mut feed).await;
+        let problems = sync_all_resources(args, &mut feed).await;
         if args.onetime {
-            for trouble in &troubles {
-                tracing::error!("{trouble}");
+            for problem in &problems {
+                tracing::error!("{problem}");
             }
-            return Ok(u8::from(!troubles.is_empty()));
+            return Ok(u8::from(!problems.is_empty()));
         }
         // Log each problem only when it first appears.
-        for trouble in troubles.iter().filter(|trouble| !told.contains(*trouble)) {
-            tracing::warn!("{trouble}");
+        for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
+            tracing::warn!("{problem}");
         }
-        if troubles.is_empty() && !told.is_empty() {
+        if problems.is_empty() && !logged.is_empty() {
             tracing::info!("all earlier problems are resolved");
         }
-        told = troubles;
-        if told.is_empty() {
+        logged = problems;
+        if logged.is_empty() {
             tries = 0;
             feed.changed().await;
         } else {
             tries += 1;
             // Retry early if a key changes, because the change may fix the problem.
-            let pause = backoff(tries).min(MOST);
+            let pause = backoff(tries).min(MAX_RETRY_DELAY);
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = feed.changed() => {}
@@ -66,76 +66,86 @@ pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
 
 /// Brings every generated file up to date, and returns the problems that occurred. The confd
 /// directory is read again each time.
-async fn round(args: &BalancerArgs, feed: &mut Feed) -> Vec<String> {
-    let said = |error: &(dyn Error + 'static)| chain(error);
+async fn sync_all_resources(args: &BalancerArgs, feed: &mut KeyFeed) -> Vec<String> {
+    let describe = |error: &(dyn Error + 'static)| chain(error);
     let (resources, bad) = match confd::load(&args.confdir, args.prefix.as_deref()) {
         Ok(found) => found,
-        Err(error) => return vec![said(&error)],
+        Err(error) => return vec![describe(&error)],
     };
-    let mut troubles: Vec<String> = bad.iter().map(|error| said(error)).collect();
-    let wanted = |resource: &confd::Resource| {
-        let keys = resource.keys.iter().map(|key| absolute(&resource.prefix, key));
+    let mut problems: Vec<String> = bad.iter().map(|error| describe(error)).collect();
+    let absolute_keys = |resource: &confd::TemplateResource| {
+        let keys = resource.keys.iter().map(|key| absolute_key(&resource.prefix, key));
         keys.collect::<Vec<_>>()
     };
-    let tops: BTreeSet<String> = resources.iter().flat_map(wanted).collect();
-    if tops.is_empty() {
-        return troubles;
+    let key_prefixes: BTreeSet<String> = resources.iter().flat_map(absolute_keys).collect();
+    if key_prefixes.is_empty() {
+        return problems;
     }
-    let found = match feed.read(&tops).await {
+    let found = match feed.read(&key_prefixes).await {
         Ok(found) => found,
-        Err(error) => return [troubles, vec![said(&error)]].concat(),
+        Err(error) => return [problems, vec![describe(&error)]].concat(),
     };
     for resource in &resources {
-        let mut keys = Keys::below(&resource.prefix, &resource.keys, &found.keys);
+        let mut keys =
+            TemplateKeys::select_under_prefix(&resource.prefix, &resource.keys, &found.keys);
         if !args.any_values {
-            let (plain, odd) = keys.plain();
-            let skipped =
-                |key| format!("{key} is skipped, because its name or value contains special characters (--any-values allows them)");
-            troubles.extend(odd.iter().map(skipped));
+            let (plain, rejected) = keys.partition_safe();
+            let skipped = |key| {
+                format!(
+                    "{key} is skipped, because its name or value contains special characters (--any-values allows them)"
+                )
+            };
+            problems.extend(rejected.iter().map(skipped));
             keys = plain;
         }
         let dest = resource.dest.display();
-        let (keys, trouble) = complete(resource, found.store, &keys);
-        troubles.extend(trouble);
-        match deliver(resource, &keys).await {
-            Ok(Delivered::Same) => {}
-            Ok(Delivered::New) => tracing::info!("{dest} was updated"),
-            Ok(Delivered::Read) => {
+        let (keys, problem) = restore_lost_machines(resource, found.store, &keys);
+        problems.extend(problem);
+        match sync_resource(resource, &keys).await {
+            Ok(ResourceSyncOutcome::Unchanged) => {}
+            Ok(ResourceSyncOutcome::Updated) => tracing::info!("{dest} was updated"),
+            Ok(ResourceSyncOutcome::Reloaded) => {
                 tracing::info!("{dest} was unchanged, and its pending reload_cmd has succeeded");
             }
-            Err(error) => troubles.push(said(&error)),
+            Err(error) => problems.push(describe(&error)),
         }
     }
-    troubles
+    problems
 }
 
 /// Returns `keys` plus the keys of machines that etcd has lost although they never announced that
 /// they were leaving. Also returns the error, if the list of machines could not be saved.
-fn complete(resource: &confd::Resource, store: Store, keys: &Keys) -> (Keys, Option<String>) {
-    let memory = beside(&resource.dest, "listed");
-    let known = state_file::read(&memory, listed::SCHEMA).unwrap_or_else(|error| {
+fn restore_lost_machines(
+    resource: &confd::TemplateResource,
+    store: StoreVersion,
+    keys: &TemplateKeys,
+) -> (TemplateKeys, Option<String>) {
+    let list_file = hidden_sibling_path(&resource.dest, "listed");
+    let previous = state_file::read(&list_file, balancer_list::SCHEMA).unwrap_or_else(|error| {
         tracing::warn!("cannot read the previous list of machines: {}", chain(&error));
         None
     });
-    let now = Listed::after(known.as_ref(), store, &resource.prefix, keys);
-    let missed = now.newly_missed(known.as_ref());
+    let current = BackendList::from_keys(previous.as_ref(), store, &resource.prefix, keys);
+    let missed = current.newly_missing(previous.as_ref());
     if !missed.is_empty() {
         tracing::warn!(
             "etcd no longer lists {}, but they did not announce that they were leaving: was etcd set up again? \
                 They stay unchanged in {} until they report again. If they are permanently gone: rm {}",
             missed.join(", "),
             resource.dest.display(),
-            memory.display()
+            list_file.display()
         );
     }
-    let changed = known.as_ref().map_or(!now.is_empty(), |known| !now.is_as(known));
-    let written = if changed { state_file::write(&memory, &now) } else { Ok(()) };
-    (now.complete(keys), written.err().map(|error| chain(&error)))
+    let changed = previous
+        .as_ref()
+        .map_or(!current.is_empty(), |known| !current.equals_ignoring_revision(known));
+    let written = if changed { state_file::write(&list_file, &current) } else { Ok(()) };
+    (current.with_missing_keys(keys), written.err().map(|error| chain(&error)))
 }
 
 /// Returns the etcd connection settings in this machine's configuration, regardless of its
 /// strategy.
-fn configured(root: &Path) -> Result<Access, CliError> {
+fn configured_etcd_access(root: &Path) -> Result<EtcdAccess, CliError> {
     let loaded = config::load(root)?;
-    Ok(Access::from(&loaded.settings.etcd))
+    Ok(EtcdAccess::from(&loaded.settings.etcd))
 }

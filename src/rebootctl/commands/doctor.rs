@@ -6,38 +6,42 @@ use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path, time::Dura
 use lockkeeper_api::agent::{ControlProxy, StatusDoc, StatusProxy};
 use lockkeeper_config::{
     self as config,
-    probes::Target as ProbeKind,
+    probes::ProbeTarget as ProbeKind,
     settings::{Settings, Strategy},
 };
 use lockkeeper_core::{
     doctor::{
-        Agent, Facts, Finding, Machine, Mode, Node, Store, Waits, duplicates, examine, in_trouble,
-        messages,
+        AgedVerdict, AgentFacts, DoctorFacts, DoctorFinding, MachineFacts, NodeFacts, StoreFacts,
+        StrategyKind, diagnose, duplicates, has_trouble, messages,
     },
     error::chain,
-    lock::semaphore::{MEMBERS_GROUP, SlotsView},
-    workloads::outlook::Outlook,
+    lock::semaphore::{ETCD_MEMBERS_GROUP, GroupView},
+    workloads::outlook::RebootOutlook,
 };
-use lockkeeper_host::{accounts::Credentials, clock, forgets, layout::Layout, node, trust};
+use lockkeeper_host::{
+    accounts::UnixCredentials, clock, layout::Layout, node, trust, volatile_root,
+};
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
-    etcd::{Access, EtcdStore},
-    fleetlock::wire::NONCE,
+    etcd::{EtcdAccess, EtcdStore},
+    fleetlock::wire::FLEET_LOCK_NONCE,
 };
 use lockkeeper_named_files as named_files;
 use lockkeeper_systemd::{Systemd, scripts};
 use serde::Serialize;
 
 use super::{
+    connection::{
+        LockConnection, etcd_access_from_target, format_credential_options, format_etcd_options,
+    },
     hooks,
-    reach::{Reach, access, credentials, options},
 };
 use crate::{
-    args::Target,
-    error::{CliError, TROUBLE},
+    args::LockTarget,
+    error::{CliError, EXIT_TROUBLE},
     neighbours,
-    output::{Output, print, print_json},
-    plans::kernel,
+    output::{OutputFormat, print_json, print_text},
+    plans::excluded_kernel_warning,
     render,
 };
 
@@ -46,98 +50,107 @@ const FLEET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The JSON document that `doctor --json` prints.
 #[derive(Debug, Serialize)]
-struct Document<'a> {
+struct DoctorOutput<'a> {
     schema: u32,
     trouble: bool,
-    findings: &'a [Finding],
+    findings: &'a [DoctorFinding],
 }
 
 /// Diagnoses the lock at `target` if it names an endpoint; otherwise diagnoses this machine and its
 /// lock, using the configuration under `root`.
 pub async fn doctor(
-    output: Output,
-    target: &Target,
+    output: OutputFormat,
+    target: &LockTarget,
     root: &Path,
     apt_config: Option<&Path>,
 ) -> Result<u8, CliError> {
-    let facts = match Reach::of(target) {
-        Reach::Store(store) => {
-            Facts { machine: None, store: Some(elsewhere(&store, target).await) }
+    let facts = match LockConnection::from_target(target) {
+        LockConnection::Store(store) => {
+            DoctorFacts { machine: None, store: Some(remote_store_facts(&store, target).await) }
         }
-        Reach::Agent => of_this_machine(root, apt_config).await,
+        LockConnection::Agent => local_facts(root, apt_config).await,
     };
-    let mut findings = examine(&facts);
-    messages::add(&mut findings, &Reach::of(target).message_problems().await);
+    let mut findings = diagnose(&facts);
+    messages::add_findings(
+        &mut findings,
+        &LockConnection::from_target(target).notification_problems().await,
+    );
     // If the fleet cannot be read, the other findings already explain why.
     if facts.store.as_ref().is_none_or(|store| store.nodes.is_ok())
-        && let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_TIMEOUT, Reach::of(target).fleet()).await
+        && let Ok(Ok(fleet)) =
+            tokio::time::timeout(FLEET_TIMEOUT, LockConnection::from_target(target).fleet()).await
     {
-        duplicates::add(&mut findings, &fleet);
+        duplicates::add_findings(&mut findings, &fleet);
     }
-    let trouble = in_trouble(&findings);
-    if output == Output::Json {
-        print_json(&Document { schema: 1, trouble, findings: &findings })?;
+    let trouble = has_trouble(&findings);
+    if output == OutputFormat::Json {
+        print_json(&DoctorOutput { schema: 1, trouble, findings: &findings })?;
     } else {
-        print(&render::doctor(&findings))?;
+        print_text(&render::format_findings(&findings))?;
     }
-    Ok(if trouble { TROUBLE } else { 0 })
+    Ok(if trouble { EXIT_TROUBLE } else { 0 })
 }
 
 /// Gathers the facts about the lock at `--endpoint`, without inspecting this machine.
-async fn elsewhere(store: &SlotStore, target: &Target) -> Store {
-    let access = access(target);
-    let place = Place {
+async fn remote_store_facts(store: &SlotStore, target: &LockTarget) -> StoreFacts {
+    let access = etcd_access_from_target(target);
+    let lock = ExaminedLock {
         access: &access,
         prefix: &target.prefix,
         groups: target.group.as_ref().map(std::slice::from_ref),
-        target: options(&access),
+        cli_options: format_etcd_options(&access),
     };
-    place.facts(store).await
+    lock.gather_facts(store).await
 }
 
-async fn of_this_machine(root: &Path, apt_config: Option<&Path>) -> Facts {
+async fn local_facts(root: &Path, apt_config: Option<&Path>) -> DoctorFacts {
     let loaded = config::load(root);
     let unusable_files = loaded.as_ref().ok().and_then(|loaded| unusable_files(root, loaded));
     let settings = loaded.map(|loaded| loaded.settings);
-    let neighbours = neighbours::look(root, apt_config).await.map_err(|error| chain(&error));
-    let (status, clock, outlook) = on_the_bus().await;
-    let read = status.as_ref().ok().zip(settings.as_ref().ok());
+    let neighbours =
+        neighbours::detect_other_updaters(root, apt_config).await.map_err(|error| chain(&error));
+    let (status, clock, outlook) = query_system_bus().await;
+    let status_and_settings = status.as_ref().ok().zip(settings.as_ref().ok());
     let on_etcd = settings.as_ref().ok().filter(|settings| settings.strategy == Strategy::EtcdLock);
-    let machine = Machine {
-        credential_denied: on_etcd.and_then(credential_denied),
+    let machine = MachineFacts {
+        credential_denied: on_etcd.and_then(unreadable_credential_file),
         unusable_files: unusable_files.unwrap_or_default(),
-        mode: mode(&settings),
-        clock,
-        neighbours,
-        checks: unrunnable(root, &settings),
-        hooks: hooks::unrunnable(root, settings.as_ref().ok()),
-        folder_moved: lockkeeper_host::layout::is_link().map(|why| why.to_string()),
-        root_forgets: forgets::volatile(&Layout::system(Path::new("/nonexistent")))
+        mode: strategy_kind(&settings),
+        clock_synchronised: clock,
+        other_updaters: neighbours,
+        unrunnable_checks: unrunnable_checks(root, &settings),
+        unrunnable_hooks: hooks::unrunnable_hooks(root, settings.as_ref().ok()),
+        executor_dir_symlink: lockkeeper_host::layout::detect_state_dir_symlink()
             .map(|why| why.to_string()),
-        kernel_left_out: read.and_then(|(status, settings)| kernel(status, settings)),
-        without_rollback: without_rollback().await.unwrap_or_default(),
-        agent: status.map(agent),
-        at_risk: outlook.at_risk().collect(),
-        failing: outlook.checks,
+        volatile_root: volatile_root::find_volatile_dir(&Layout::system(Path::new("/nonexistent")))
+            .map(|why| why.to_string()),
+        kernel_origin_excluded: status_and_settings
+            .and_then(|(status, settings)| excluded_kernel_warning(status, settings)),
+        without_rollback: packages_without_rollback().await.unwrap_or_default(),
+        agent: status.map(agent_facts),
+        workloads_at_risk: outlook.risk_messages().collect(),
+        failing_checks: outlook.checks,
     };
     let store = match on_etcd.filter(|_| machine.credential_denied.is_none()) {
-        Some(settings) => Some(configured(settings).await),
+        Some(settings) => Some(configured_store_facts(settings).await),
         None => None,
     };
-    Facts { machine: Some(machine), store }
+    DoctorFacts { machine: Some(machine), store }
 }
 
 /// Returns the problems with configured files that the agent cannot use. Only root can test that,
 /// and only on the running system.
-fn unusable_files(root: &Path, loaded: &config::Loaded) -> Option<Vec<String>> {
-    let agent = Credentials::of_account(named_files::AGENT.user).filter(|_| root == "/")?;
+fn unusable_files(root: &Path, loaded: &config::LoadedConfig) -> Option<Vec<String>> {
+    let agent =
+        UnixCredentials::from_account(named_files::AGENT_SERVICE.user).filter(|_| root == "/")?;
     named_files::agent_problems(loaded, &agent).ok()
 }
 
 /// Returns an etcd credential file that the current user may not read. The agent may still be able
 /// to read it.
-fn credential_denied(settings: &Settings) -> Option<String> {
-    let Access { ca_file, cert_file, key_file, password_file, .. } = Access::from(&settings.etcd);
+fn unreadable_credential_file(settings: &Settings) -> Option<String> {
+    let EtcdAccess { ca_file, cert_file, key_file, password_file, .. } =
+        EtcdAccess::from(&settings.etcd);
     let mut files = [ca_file, cert_file, key_file, password_file].into_iter().flatten();
     let denied = files.find(|file| {
         File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
@@ -146,40 +159,40 @@ fn credential_denied(settings: &Settings) -> Option<String> {
 }
 
 /// Gathers the facts about the lock in this machine's configuration.
-async fn configured(settings: &Settings) -> Store {
+async fn configured_store_facts(settings: &Settings) -> StoreFacts {
     let etcd = &settings.etcd;
-    let access = Access::from(etcd);
-    let place = Place {
+    let access = EtcdAccess::from(etcd);
+    let lock = ExaminedLock {
         access: &access,
         prefix: &etcd.prefix,
         groups: Some(&settings.lock.groups),
-        target: String::new(),
+        cli_options: String::new(),
     };
     let store = EtcdStore::new(&access, &etcd.prefix);
-    place.facts(&SlotStore::Etcd(store)).await
+    lock.gather_facts(&SlotStore::Etcd(store)).await
 }
 
 /// Returns an `etcdctl` command line for the etcd in `access`. The password file is omitted,
 /// because `etcdctl` prompts for the password.
-fn etcdctl(access: &Access) -> String {
-    let open = Access { password_file: None, ..access.clone() };
+fn etcdctl_command(access: &EtcdAccess) -> String {
+    let without_password = EtcdAccess { password_file: None, ..access.clone() };
     let start = format!("etcdctl --endpoints={}", access.endpoints.join(","));
-    std::iter::once(start).chain(credentials(&open, '=')).collect()
+    std::iter::once(start).chain(format_credential_options(&without_password, '=')).collect()
 }
 
 /// The lock that `doctor` examines, with the options to repeat in the commands that it suggests.
-struct Place<'a> {
-    access: &'a Access,
+struct ExaminedLock<'a> {
+    access: &'a EtcdAccess,
     prefix: &'a str,
     /// The groups to examine, or `None` for all groups in the store.
     groups: Option<&'a [String]>,
-    target: String,
+    cli_options: String,
 }
 
-impl Place<'_> {
-    async fn facts(self, store: &SlotStore) -> Store {
+impl ExaminedLock<'_> {
+    async fn gather_facts(self, store: &SlotStore) -> StoreFacts {
         let own = node::addresses().unwrap_or_default();
-        let cluster = match store.cluster(&own).await {
+        let cluster = match store.cluster_status(&own).await {
             Ok(Some(cluster)) => Ok(cluster),
             Ok(None) => Err("the lock is a local file".to_owned()),
             Err(why) => Err(why.to_string()),
@@ -187,12 +200,12 @@ impl Place<'_> {
         let why = "etcd has no quorum".to_owned();
         let (mut groups, mut known) = (BTreeMap::new(), Err(why));
         if let Some(cluster) = cluster.as_ref().ok().filter(|cluster| cluster.has_quorum()) {
-            groups = self.views(store, cluster.member_here()).await;
-            known = nodes(store, groups.values().flatten()).await;
+            groups = self.read_groups(store, cluster.has_known_local_member()).await;
+            known = read_node_facts(store, groups.values().flatten()).await;
         }
-        Store {
-            etcdctl: etcdctl(self.access),
-            target: self.target,
+        StoreFacts {
+            etcdctl: etcdctl_command(self.access),
+            rebootctl_options: self.cli_options,
             prefix: self.prefix.trim_end_matches('/').to_owned(),
             cluster,
             groups,
@@ -201,11 +214,11 @@ impl Place<'_> {
     }
 
     /// Reads each lock group separately, so that an unreadable group does not hide the others.
-    async fn views(
+    async fn read_groups(
         &self,
         store: &SlotStore,
-        member_here: bool,
-    ) -> BTreeMap<String, Result<SlotsView, String>> {
+        has_local_member: bool,
+    ) -> BTreeMap<String, Result<GroupView, String>> {
         let mut groups = match self.groups {
             Some(groups) => groups.to_vec(),
             None => match store.groups().await {
@@ -213,13 +226,13 @@ impl Place<'_> {
                 Err(error) => return BTreeMap::from([("*".to_owned(), Err(chain(&error)))]),
             },
         };
-        if member_here && self.target.is_empty() {
-            groups.push(MEMBERS_GROUP.to_owned());
+        if has_local_member && self.cli_options.is_empty() {
+            groups.push(ETCD_MEMBERS_GROUP.to_owned());
         }
         let mut views = BTreeMap::new();
         for group in groups {
-            let seen = store.view(std::slice::from_ref(&group)).await;
-            let view = seen.map(|mut views| views.remove(&group).unwrap_or_default());
+            let result = store.view(std::slice::from_ref(&group)).await;
+            let view = result.map(|mut views| views.remove(&group).unwrap_or_default());
             views.insert(group, view.map_err(|error| chain(&error)));
         }
         views
@@ -227,31 +240,37 @@ impl Place<'_> {
 }
 
 /// Returns the agents that report to etcd, and the hub's clients that hold a slot in `views`.
-async fn nodes<'a>(
+async fn read_node_facts<'a>(
     store: &SlotStore,
-    views: impl Iterator<Item = &'a SlotsView>,
-) -> Result<BTreeMap<String, Node>, String> {
-    let (records, alive) =
-        tokio::try_join!(store.nodes(), store.alive()).map_err(|error| chain(&error))?;
+    views: impl Iterator<Item = &'a GroupView>,
+) -> Result<BTreeMap<String, NodeFacts>, String> {
+    let (records, alive) = tokio::try_join!(store.node_records(), store.alive_nodes())
+        .map_err(|error| chain(&error))?;
     let node = |(id, record): (String, NodeRecord)| {
         let alive = alive.contains(&id);
-        (id, Node { name: record.name, phase: record.phase, alive })
+        (id, NodeFacts { name: record.name, phase: record.phase, alive })
     };
     let mut nodes: BTreeMap<_, _> = records.into_iter().map(node).collect();
-    for holder in views.flat_map(|view| &view.slots.holders).filter(|holder| holder.nonce == NONCE)
+    for holder in
+        views.flat_map(|view| &view.slots.holders).filter(|holder| holder.nonce == FLEET_LOCK_NONCE)
     {
-        let record = store.client(&holder.node).await.map_err(|error| chain(&error))?;
-        nodes.insert(holder.node.clone(), Node::of_client(holder, record.as_ref(), clock::wall()));
+        let record = store.client_record(&holder.node).await.map_err(|error| chain(&error))?;
+        nodes.insert(
+            holder.node.clone(),
+            NodeFacts::from_hub_client(holder, record.as_ref(), clock::wall()),
+        );
     }
     Ok(nodes)
 }
 
-fn mode(settings: &Result<Settings, config::ConfigErrors>) -> Result<Mode, String> {
+fn strategy_kind(
+    settings: &Result<Settings, config::ConfigErrors>,
+) -> Result<StrategyKind, String> {
     match settings {
         Ok(settings) => Ok(match settings.strategy {
-            Strategy::Off => Mode::Off,
-            Strategy::Reboot => Mode::Alone,
-            Strategy::EtcdLock | Strategy::FleetLock => Mode::Fleet,
+            Strategy::Off => StrategyKind::Off,
+            Strategy::Reboot => StrategyKind::Standalone,
+            Strategy::EtcdLock | Strategy::FleetLock => StrategyKind::Fleet,
         }),
         Err(errors) => Err(chain(errors)),
     }
@@ -259,39 +278,42 @@ fn mode(settings: &Result<Settings, config::ConfigErrors>) -> Result<Mode, Strin
 
 /// Queries the system bus for the agent's status, whether the clock is synchronised, and what a
 /// reboot would do to the workloads.
-async fn on_the_bus() -> (Result<StatusDoc, String>, Result<bool, String>, Outlook) {
+async fn query_system_bus() -> (Result<StatusDoc, String>, Result<bool, String>, RebootOutlook) {
     let bus = match zbus::Connection::system().await {
         Ok(bus) => bus,
         Err(error) => {
             let why = format!("the system bus cannot be used: {}", chain(&error));
-            return (Err(why.clone()), Err(why), Outlook::default());
+            return (Err(why.clone()), Err(why), RebootOutlook::default());
         }
     };
-    let clock = Systemd::new(bus.clone()).clock_synchronised().await;
+    let clock = Systemd::new(bus.clone()).is_clock_synchronised().await;
     let clock = clock.map_err(|error| chain(&error));
-    (status(&bus).await, clock, outlook(&bus).await.unwrap_or_default())
+    (fetch_agent_status(&bus).await, clock, fetch_reboot_outlook(&bus).await.unwrap_or_default())
 }
 
 /// Queries the agent for the workloads that a reboot would lose and the checks that fail. Returns
 /// `None` on any error: only root and the group `lockkeeper` may call this, and an unresponsive
 /// agent is a separate finding.
-async fn outlook(bus: &zbus::Connection) -> Option<Outlook> {
+async fn fetch_reboot_outlook(bus: &zbus::Connection) -> Option<RebootOutlook> {
     let outlook = ControlProxy::new(bus).await.ok()?.workloads().await.ok()?;
     outlook.parse().ok()
 }
 
 /// Returns the packages of the staged plan that cannot be rolled back, because their installed
 /// version could not be saved.
-async fn without_rollback() -> Option<Vec<String>> {
+async fn packages_without_rollback() -> Option<Vec<String>> {
     let bus = zbus::Connection::system().await.ok()?;
     let details = StatusProxy::new(&bus).await.ok()?.details().await.ok()?;
-    Some(details.parse().ok()??.without_way_back)
+    Some(details.parse().ok()??.without_rollback)
 }
 
 /// Returns a message for each health check or command probe whose program cannot be run. The files
 /// are tested by the same rules as in the executor.
-fn unrunnable(root: &Path, settings: &Result<Settings, config::ConfigErrors>) -> Vec<String> {
-    let programs = scripts::find(root, &scripts::folders("health.d")).into_iter();
+fn unrunnable_checks(
+    root: &Path,
+    settings: &Result<Settings, config::ConfigErrors>,
+) -> Vec<String> {
+    let programs = scripts::find_scripts(root, &scripts::search_dirs("health.d")).into_iter();
     let programs = programs.map(|found| (format!("check {}", found.name), found.program));
     let probes = settings.iter().flat_map(|settings| &settings.probes);
     let commands = probes.filter_map(|probe| match &probe.target {
@@ -299,7 +321,7 @@ fn unrunnable(root: &Path, settings: &Result<Settings, config::ConfigErrors>) ->
             let program = Path::new(argv.first()?);
             Some((
                 format!("probe {}", probe.name),
-                trust::trusted(root, program).map_err(scripts::Unrunnable::from),
+                trust::trusted_program(root, program).map_err(scripts::UnrunnableScript::from),
             ))
         }
         ProbeKind::Http { .. } | ProbeKind::Tcp(_) => None,
@@ -309,23 +331,23 @@ fn unrunnable(root: &Path, settings: &Result<Settings, config::ConfigErrors>) ->
         .collect()
 }
 
-async fn status(bus: &zbus::Connection) -> Result<StatusDoc, String> {
+async fn fetch_agent_status(bus: &zbus::Connection) -> Result<StatusDoc, String> {
     let proxy = StatusProxy::new(bus).await.map_err(|error| chain(&error))?;
-    let said = proxy.status().await.map_err(|error| CliError::from(error).to_string())?;
-    said.parse().map_err(|error| CliError::from(error).to_string())
+    let response = proxy.status().await.map_err(|error| CliError::from(error).to_string())?;
+    response.parse().map_err(|error| CliError::from(error).to_string())
 }
 
-fn agent(status: StatusDoc) -> Agent {
+fn agent_facts(status: StatusDoc) -> AgentFacts {
     let now = clock::wall();
-    let waits = |verdict| Waits::at(verdict, now);
+    let with_age = |verdict| AgedVerdict::new(verdict, now);
     let halts = status
         .locks
         .iter()
         .flat_map(|lock| lock.halts().map(|halt| (lock.group.clone(), halt.clone())));
-    Agent {
+    AgentFacts {
         version: status.agent,
         never_rebooted: status.last_reboot.is_none(),
-        explained: std::iter::once(status.verdict).chain(status.also).map(waits).collect(),
+        verdicts: std::iter::once(status.verdict).chain(status.also).map(with_age).collect(),
         halts: halts.collect(),
     }
 }
@@ -335,19 +357,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn printed_commands_get_in_as_we_did() {
-        let access = Access {
+    fn suggested_commands_repeat_the_connection_options() {
+        let access = EtcdAccess {
             ca_file: Some("/ca".into()),
             user: Some("alice".to_owned()),
             password_file: Some("/pw".into()),
-            ..Access::open(&["https://192.0.2.1:2379".to_owned()], Duration::from_secs(1))
+            ..EtcdAccess::insecure(&["https://192.0.2.1:2379".to_owned()], Duration::from_secs(1))
         };
         assert_eq!(
-            options(&access),
+            format_etcd_options(&access),
             " --endpoint https://192.0.2.1:2379 --cacert /ca --user alice --password-file /pw"
         );
         assert_eq!(
-            etcdctl(&access),
+            etcdctl_command(&access),
             "etcdctl --endpoints=https://192.0.2.1:2379 --cacert=/ca --user=alice"
         );
     }

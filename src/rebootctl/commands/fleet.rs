@@ -9,65 +9,78 @@ use std::{
 use lockkeeper_config as config;
 use lockkeeper_core::fleet::{
     forecast,
-    overview::{Fleet, Machine},
-    select::Selection,
+    overview::{Fleet, FleetMachine},
+    select::MachineSelection,
 };
 use lockkeeper_host::clock;
 use serde::{Serialize, Serializer};
 
-use super::reach::{Reach, control_proxy, status_proxy};
+use super::connection::{LockConnection, control_proxy, status_proxy};
 use crate::{
-    args::Target,
+    args::LockTarget,
     error::CliError,
     fleet,
-    fleet_args::{Listing, Until},
-    output::{Output, for_people, json_line, print, write},
+    fleet_args::{ForecastEnd, NodeListArgs},
+    output::{OutputFormat, escape_json_for_terminal, format_for_terminal, print_raw, print_text},
 };
 
 /// Interval between polls of the fleet in `nodes --watch`.
-const WATCH: Duration = Duration::from_secs(2);
+const WATCH_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Serializes machines as a JSON object keyed by node id, keeping the requested sort order.
-struct Listed<'a>(&'a [(&'a String, &'a Machine)]);
+struct MachinesById<'a>(&'a [(&'a String, &'a FleetMachine)]);
 
-impl Serialize for Listed<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_map(self.0.iter().copied())
+impl Serialize for MachinesById<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().copied())
     }
 }
 
-pub async fn nodes(output: Output, listing: Listing, target: Target) -> Result<u8, CliError> {
-    let reach = Reach::of(&target);
-    let Listing { verdict, sort, long, watch } = listing;
-    let selection = Selection {
+pub async fn list_nodes(
+    output: OutputFormat,
+    listing: NodeListArgs,
+    target: LockTarget,
+) -> Result<u8, CliError> {
+    let connection = LockConnection::from_target(&target);
+    let NodeListArgs { verdict, sort, long, watch } = listing;
+    let selection = MachineSelection {
         verdict: verdict.unwrap_or_default(),
         group: target.group.unwrap_or_default(),
         name: String::new(),
         sort,
     };
-    let show = |seen: &Fleet| -> Result<String, CliError> {
-        let machines = selection.of(seen);
+    let show = |snapshot: &Fleet| -> Result<String, CliError> {
+        let machines = selection.select_machines(snapshot);
         Ok(match (output, watch) {
-            (Output::Json, true) => json_line(&serde_json::to_string(&Listed(&machines))?),
-            (Output::Json, false) => json_line(&serde_json::to_string_pretty(&Listed(&machines))?),
-            (Output::Text, _) if long => for_people(&fleet::long(&machines, clock::wall())),
-            (Output::Text, _) => for_people(&fleet::nodes(&machines)),
+            (OutputFormat::Json, true) => {
+                escape_json_for_terminal(&serde_json::to_string(&MachinesById(&machines))?)
+            }
+            (OutputFormat::Json, false) => {
+                escape_json_for_terminal(&serde_json::to_string_pretty(&MachinesById(&machines))?)
+            }
+            (OutputFormat::Text, _) if long => {
+                format_for_terminal(&fleet::format_nodes_long(&machines, clock::wall()))
+            }
+            (OutputFormat::Text, _) => format_for_terminal(&fleet::format_nodes(&machines)),
         })
     };
-    let mut shown = show(&reach.fleet().await?)?;
+    let mut shown = show(&connection.fleet().await?)?;
     if !watch {
-        return write(&shown);
+        return print_raw(&shown);
     }
-    let clear =
-        if output == Output::Text && io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
-    write(&format!("{clear}{shown}"))?;
+    let clear = if output == OutputFormat::Text && io::stdout().is_terminal() {
+        "\x1b[H\x1b[2J"
+    } else {
+        ""
+    };
+    print_raw(&format!("{clear}{shown}"))?;
     loop {
-        tokio::time::sleep(WATCH).await;
+        tokio::time::sleep(WATCH_POLL_INTERVAL).await;
         // Keep going after errors: agents and etcd members restart during the very updates that are
         // being watched.
-        match reach.fleet().await.and_then(|seen| show(&seen)) {
+        match connection.fleet().await.and_then(|snapshot| show(&snapshot)) {
             Ok(text) if text != shown => {
-                write(&format!("{clear}{text}"))?;
+                print_raw(&format!("{clear}{text}"))?;
                 shown = text;
             }
             Err(error) if error.to_string() != shown => {
@@ -79,34 +92,38 @@ pub async fn nodes(output: Output, listing: Listing, target: Target) -> Result<u
     }
 }
 
-pub async fn forecast(until: Until, output: Output, target: Target) -> Result<u8, CliError> {
+pub async fn show_forecast(
+    until: ForecastEnd,
+    output: OutputFormat,
+    target: LockTarget,
+) -> Result<u8, CliError> {
     let (now, zone) = (clock::wall(), config::system_zone(Path::new("/")).zone);
     let until = until
-        .instant(now, &zone)
+        .resolve(now, &zone)
         .ok_or_else(|| CliError::Failed("--until must be in the future".to_owned()))?;
-    let seen = Reach::of(&target).fleet().await?;
+    let snapshot = LockConnection::from_target(&target).fleet().await?;
     if let Some(group) = &target.group
-        && !seen.groups.contains_key(group)
-        && !seen.machines.values().any(|machine| machine.groups().contains(group))
+        && !snapshot.groups.contains_key(group)
+        && !snapshot.machines.values().any(|machine| machine.groups().contains(group))
     {
         return Err(CliError::Failed(format!(
             "no machine is in group {group:?}; see rebootctl nodes --long"
         )));
     }
-    let found = forecast::forecast(&seen, target.group.as_deref(), now, until);
-    output.print(&found, |found| fleet::forecast(found, &zone))
+    let found = forecast::forecast(&snapshot, target.group.as_deref(), now, until);
+    output.print(&found, |found| fleet::format_forecast(found, &zone))
 }
 
-pub async fn metrics() -> Result<u8, CliError> {
-    write(&status_proxy().await?.metrics().await?)
+pub async fn print_metrics() -> Result<u8, CliError> {
+    print_raw(&status_proxy().await?.metrics().await?)
 }
 
 /// Has the agent send a test notification, so that the test runs as the same user and in the same
 /// sandbox as real ones.
-pub async fn notify_test() -> Result<u8, CliError> {
-    let tested = control_proxy().await?.notify_test().await?.parse()?;
-    for one in &tested {
-        print(&format!("{one}\n"))?;
+pub async fn test_notifications() -> Result<u8, CliError> {
+    let results = control_proxy().await?.notify_test().await?.parse()?;
+    for result in &results {
+        print_text(&format!("{result}\n"))?;
     }
-    Ok(u8::from(tested.iter().any(|one| one.error.is_some())))
+    Ok(u8::from(results.iter().any(|result| result.error.is_some())))
 }

@@ -6,49 +6,55 @@ use std::{fmt::Write, time::Duration};
 use lockkeeper_api::agent::{LockDoc, StatusDoc};
 use lockkeeper_config as config;
 use lockkeeper_core::{
-    lock::{change::AdminOp, halts::lifted_by, semaphore::Halt},
+    lock::{change::AdminOp, halts::halts_lifted_by_resume, semaphore::Halt},
     text::one_line,
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::etcd::Access;
+use lockkeeper_lock::etcd::EtcdAccess;
 
 use super::{
-    lock::{admin, by_admin},
-    reach::{DEFAULT_GROUP, Reach, options, status},
+    connection::{DEFAULT_GROUP, LockConnection, fetch_status, format_etcd_options},
+    lock::{admin_change, admin_identity},
 };
-use crate::{args::Target, error::CliError, output::print};
+use crate::{args::LockTarget, error::CliError, output::print_text};
 
 /// Halts the group given with `--group`, or else all groups of this machine.
-pub async fn halt(reason: String, lasts: Option<Duration>, target: Target) -> Result<u8, CliError> {
+pub async fn halt(
+    reason: String,
+    duration: Option<Duration>,
+    target: LockTarget,
+) -> Result<u8, CliError> {
     let since = clock::wall();
-    let for_secs = lasts.map(|lasts| lasts.as_secs().max(1));
+    let for_secs = duration.map(|duration| duration.as_secs().max(1));
     let ends = |secs: u64| {
         let secs = i64::try_from(secs).unwrap_or(i64::MAX);
         since.checked_add(jiff::SignedDuration::from_secs(secs))
     };
-    let expires = for_secs.map(ends).transpose().map_err(|error| {
-        CliError::Failed(format!("the duration of --for is too long: {error}"))
-    })?;
-    let halt = Halt { reason: reason.clone(), by: admin()?, since, release: None, expires };
-    let reach = Reach::of(&target);
-    let groups = match &reach {
-        Reach::Agent => {
-            let doc = status().await?;
-            reaches_fleet(&doc, "halt --reason \"…\"")?;
+    let expires = for_secs
+        .map(ends)
+        .transpose()
+        .map_err(|error| CliError::Failed(format!("the duration of --for is too long: {error}")))?;
+    let halt =
+        Halt { reason: reason.clone(), by: admin_identity()?, since, release: None, expires };
+    let connection = LockConnection::from_target(&target);
+    let groups = match &connection {
+        LockConnection::Agent => {
+            let doc = fetch_status().await?;
+            ensure_change_reaches_fleet(&doc, "halt --reason \"…\"")?;
             target.group.clone().map_or(doc.groups, |group| vec![group])
         }
-        Reach::Store(_) => vec![known_group(&reach, &target).await?],
+        LockConnection::Store(_) => vec![resolve_endpoint_group(&connection, &target).await?],
     };
     let op = AdminOp::Halt { halt: halt.clone(), for_secs };
     let mut text = String::new();
-    for (group, before, after) in each(&reach, groups, op, reason).await? {
+    for (group, before, after) in change_each_group(&connection, groups, op, reason).await? {
         if after.halt.is_none() {
             return Err(CliError::Store(format!(
                 "group {group} is not halted: the lock server does not support halts (see docs/fleet-lock.md)"
             )));
         }
         for old in before.halts().filter(|old| after.halts().any(|kept| kept == *old)) {
-            let _ = writeln!(text, "group {group} is already halted {}", describe(old));
+            let _ = writeln!(text, "group {group} is already halted {}", format_halt(old));
         }
         if !after.halts().any(|kept| (&kept.by, &kept.reason) == (&halt.by, &halt.reason)) {
             eprintln!(
@@ -57,38 +63,40 @@ pub async fn halt(reason: String, lasts: Option<Duration>, target: Target) -> Re
             );
         }
     }
-    print(&text)
+    print_text(&text)
 }
 
-/// Lifts a halt of the group given with `--group`, or else of this machine's groups. [`lifted_by`]
+/// Lifts a halt of the group given with `--group`, or else of this machine's groups. [`halts_lifted_by_resume`]
 /// selects the halt.
-pub async fn resume(reason: String, target: Target) -> Result<u8, CliError> {
-    let reach = Reach::of(&target);
-    let (groups, untouched) = match (&reach, &target.group) {
-        (Reach::Agent, Some(group)) => (vec![group.clone()], Vec::new()),
-        (Reach::Agent, None) => groups_to_resume(status().await?)?,
-        (Reach::Store(_), _) => (vec![known_group(&reach, &target).await?], Vec::new()),
+pub async fn resume(reason: String, target: LockTarget) -> Result<u8, CliError> {
+    let connection = LockConnection::from_target(&target);
+    let (groups, untouched) = match (&connection, &target.group) {
+        (LockConnection::Agent, Some(group)) => (vec![group.clone()], Vec::new()),
+        (LockConnection::Agent, None) => groups_to_resume(fetch_status().await?)?,
+        (LockConnection::Store(_), _) => {
+            (vec![resolve_endpoint_group(&connection, &target).await?], Vec::new())
+        }
     };
-    let changed = each(&reach, groups, AdminOp::Resume, reason).await?;
+    let changed = change_each_group(&connection, groups, AdminOp::Resume, reason).await?;
     let mut text = String::new();
     for (group, before, after) in &changed {
         if before.halt.is_none() {
             let _ = writeln!(text, "group {group} was not halted");
         }
         for halt in before.halts().filter(|halt| after.halts().all(|kept| kept != *halt)) {
-            let _ = writeln!(text, "group {group}: lifted the halt {}", describe(halt));
+            let _ = writeln!(text, "group {group}: lifted the halt {}", format_halt(halt));
         }
     }
     let locks = changed.iter().map(|(_, _, after)| after).chain(&untouched);
     let remaining: Vec<_> =
         locks.flat_map(|lock| lock.halts().map(|halt| (&lock.group, halt))).collect();
     for (group, halt) in &remaining {
-        let _ = writeln!(text, "group {group} is still halted {}", describe(halt));
+        let _ = writeln!(text, "group {group} is still halted {}", format_halt(halt));
     }
     if !remaining.is_empty() {
         text.push_str("to lift the next halt, repeat this command\n");
     }
-    print(&text)
+    print_text(&text)
 }
 
 /// Returns the groups of this machine that `resume` changes, and the locks of its other groups. One
@@ -100,11 +108,12 @@ fn groups_to_resume(doc: StatusDoc) -> Result<(Vec<String>, Vec<LockDoc>), CliEr
     {
         return Err(CliError::Store(format!("cannot read the halts: {}", error.text)));
     }
-    let lifted = lifted_by(&admin()?, doc.locks.iter().flat_map(LockDoc::halts));
+    let lifted =
+        halts_lifted_by_resume(&admin_identity()?, doc.locks.iter().flat_map(LockDoc::halts));
     if lifted.is_empty() {
         // With no local halt to lift, check that `resume` would reach the fleet. A local halt is
         // lifted regardless of the strategy.
-        reaches_fleet(&doc, "resume")?;
+        ensure_change_reaches_fleet(&doc, "resume")?;
         return Ok((doc.groups, Vec::new()));
     }
     let (changed, untouched): (Vec<_>, Vec<_>) =
@@ -113,28 +122,28 @@ fn groups_to_resume(doc: StatusDoc) -> Result<(Vec<String>, Vec<LockDoc>), CliEr
 }
 
 /// Formats a halt as `by WHO: REASON`, with its expiry time if it has one.
-fn describe(halt: &Halt) -> String {
+fn format_halt(halt: &Halt) -> String {
     let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
     one_line(&format!("by {}{until}: {}", halt.by, halt.reason))
 }
 
 /// Applies `op` to each group, and returns each group's lock before and after. If it fails for one
 /// group, the error names the groups that were already changed.
-async fn each(
-    reach: &Reach,
+async fn change_each_group(
+    connection: &LockConnection,
     groups: Vec<String>,
     op: AdminOp,
     reason: String,
 ) -> Result<Vec<(String, LockDoc, LockDoc)>, CliError> {
-    let change = by_admin(op, reason)?;
+    let change = admin_change(op, reason)?;
     let mut done: Vec<(String, LockDoc, LockDoc)> = Vec::new();
     for group in groups {
-        match reach.change(Some(&group), &change).await {
+        match connection.apply_change(Some(&group), &change).await {
             Ok((before, after)) => done.push((group, before, after)),
             Err(error) if done.is_empty() => return Err(error),
             Err(error) => {
                 let names: Vec<&str> = done.iter().map(|(group, ..)| group.as_str()).collect();
-                return Err(error.but(&format!(
+                return Err(error.with_note(&format!(
                     "done for group {}, but not for {group}: run the command again",
                     names.join(", ")
                 )));
@@ -146,11 +155,15 @@ async fn each(
 
 /// Returns the group to change at `--endpoint`. Without `--group`, fails if the store has groups
 /// but none is called "default", because no machine would see the change.
-async fn known_group(reach: &Reach, target: &Target) -> Result<String, CliError> {
+async fn resolve_endpoint_group(
+    connection: &LockConnection,
+    target: &LockTarget,
+) -> Result<String, CliError> {
     if let Some(group) = &target.group {
         return Ok(group.clone());
     }
-    let known: Vec<String> = reach.locks(None).await?.into_iter().map(|lock| lock.group).collect();
+    let known: Vec<String> =
+        connection.locks(None).await?.into_iter().map(|lock| lock.group).collect();
     if known.is_empty() || known.iter().any(|group| group == DEFAULT_GROUP) {
         return Ok(DEFAULT_GROUP.to_owned());
     }
@@ -162,18 +175,22 @@ async fn known_group(reach: &Reach, target: &Target) -> Result<String, CliError>
 
 /// Checks that a change made through the local agent reaches other machines. If it would not, fails
 /// and suggests a command that does, unless this is a standalone machine.
-fn reaches_fleet(doc: &StatusDoc, verb: &str) -> Result<(), CliError> {
+fn ensure_change_reaches_fleet(doc: &StatusDoc, verb: &str) -> Result<(), CliError> {
     if !["off", "reboot"].contains(&doc.strategy.as_str()) {
         return Ok(());
     }
     let settings = config::load(std::path::Path::new("/")).map(|loaded| loaded.settings).ok();
-    let etcd = settings.as_ref().map(|settings| Access::from(&settings.etcd));
+    let etcd = settings.as_ref().map(|settings| EtcdAccess::from(&settings.etcd));
     let etcd = etcd.filter(|etcd| !etcd.endpoints.is_empty());
     if etcd.is_none() && doc.strategy == "reboot" {
         return Ok(());
     }
-    let there = etcd.map_or(" --endpoint http://ETCD:2379".to_owned(), |etcd| options(&etcd));
-    let groups = doc.groups.iter().map(|group| format!("rebootctl {verb} --group {group}{there}"));
+    let endpoint_options =
+        etcd.map_or(" --endpoint http://ETCD:2379".to_owned(), |etcd| format_etcd_options(&etcd));
+    let groups = doc
+        .groups
+        .iter()
+        .map(|group| format!("rebootctl {verb} --group {group}{endpoint_options}"));
     Err(CliError::Failed(format!(
         "strategy is {:?}: this machine does not share a lock, so no other machine would see the change. For the fleet, run: {}",
         doc.strategy,

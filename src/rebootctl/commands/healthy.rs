@@ -6,65 +6,69 @@ use std::time::Duration;
 use lockkeeper_api::agent::StatusDoc;
 use tokio::time::{Instant, sleep};
 
-use super::reach;
-use crate::{error::CliError, output::print};
+use super::connection;
+use crate::{error::CliError, output::print_text};
 
 /// Interval between polls of the agent's status.
-const LOOK: Duration = Duration::from_secs(1);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The machine's health, as implied by the agent's current phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Proof {
+enum PhaseHealth {
     /// The machine has not been changed, or has passed its health checks since.
-    Given,
+    Healthy,
     /// The machine is being updated or rebooted, and has not passed its health checks yet.
-    Awaited,
+    Pending,
     /// The update or reboot failed.
     Failed,
 }
 
 /// Selects the boot whose health `rebootctl healthy` reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Boot {
+pub(super) enum BootToCheck {
     /// The current boot, even if a reboot has been requested.
     Current,
     /// The boot after the requested reboot, or the current boot if none has been requested.
-    Requested,
+    AfterRequestedReboot,
 }
 
 /// Waits up to `limit` until the machine is healthy or has failed, and keeps retrying an
 /// unreachable agent meanwhile. If `limit` is zero, always reports on the current boot.
-pub(super) async fn healthy(limit: Duration, boot: Boot) -> Result<u8, CliError> {
+pub(super) async fn wait_until_healthy(limit: Duration, boot: BootToCheck) -> Result<u8, CliError> {
     let deadline = Instant::now() + limit;
-    let with_request = boot == Boot::Requested && !limit.is_zero();
+    let waits_for_requested_reboot = boot == BootToCheck::AfterRequestedReboot && !limit.is_zero();
     loop {
-        let last = Instant::now() >= deadline;
-        match reach::status().await {
-            Ok(status) => match proof(&status.phase) {
-                Proof::Given if !(with_request && status.reboot_requested) => {
-                    return print("healthy\n");
+        let is_last_attempt = Instant::now() >= deadline;
+        match connection::fetch_status().await {
+            Ok(status) => match health_in_phase(&status.phase) {
+                PhaseHealth::Healthy
+                    if !(waits_for_requested_reboot && status.reboot_requested) =>
+                {
+                    return print_text("healthy\n");
                 }
-                Proof::Failed => return Err(not(&status)),
-                Proof::Given | Proof::Awaited if last => return Err(not(&status)),
-                Proof::Given | Proof::Awaited => {}
+                PhaseHealth::Failed => return Err(not_healthy_error(&status)),
+                PhaseHealth::Healthy | PhaseHealth::Pending if is_last_attempt => {
+                    return Err(not_healthy_error(&status));
+                }
+                PhaseHealth::Healthy | PhaseHealth::Pending => {}
             },
-            Err(error) if last => return Err(error),
+            Err(error) if is_last_attempt => return Err(error),
             Err(_) => {}
         }
-        sleep(LOOK.min(deadline.saturating_duration_since(Instant::now()))).await;
+        sleep(STATUS_POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now()))).await;
     }
 }
 
-fn not(status: &StatusDoc) -> CliError {
+fn not_healthy_error(status: &StatusDoc) -> CliError {
     CliError::Failed(format!("{}: {}", status.phase, status.verdict.text)).on_one_line()
 }
 
-fn proof(phase: &str) -> Proof {
+fn health_in_phase(phase: &str) -> PhaseHealth {
     match phase {
         "steady" | "probing" | "queued" | "leaving" | "preflight" | "draining" | "recording"
-        | "releasing" => Proof::Given,
-        "failed" | "undoing" => Proof::Failed,
-        _ => Proof::Awaited,
+        | "releasing" => PhaseHealth::Healthy,
+        "failed" | "undoing" => PhaseHealth::Failed,
+        _ => PhaseHealth::Pending,
     }
 }
 
@@ -73,13 +77,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_disturbed_has_to_prove_itself() {
-        let awaited = ["applying", "deciding", "rebooting", "restoring", "verifying", "confirming"];
-        for phase in awaited.into_iter().chain(["unheard-of"]) {
-            assert_eq!(proof(phase), Proof::Awaited, "{phase}");
+    fn health_is_pending_until_a_change_is_verified() {
+        let pending = ["applying", "deciding", "rebooting", "restoring", "verifying", "confirming"];
+        for phase in pending.into_iter().chain(["unheard-of"]) {
+            assert_eq!(health_in_phase(phase), PhaseHealth::Pending, "{phase}");
         }
-        assert_eq!(proof("steady"), Proof::Given);
-        assert_eq!(proof("releasing"), Proof::Given);
-        assert_eq!(proof("failed"), Proof::Failed);
+        assert_eq!(health_in_phase("steady"), PhaseHealth::Healthy);
+        assert_eq!(health_in_phase("releasing"), PhaseHealth::Healthy);
+        assert_eq!(health_in_phase("failed"), PhaseHealth::Failed);
     }
 }

@@ -5,21 +5,21 @@ use std::path::Path;
 
 use lockkeeper_config::{
     self as config,
-    settings::{Hooks, Settings},
+    settings::{HookSettings, Settings},
 };
-use lockkeeper_core::cycle::hook::Point;
-use lockkeeper_systemd::scripts::{self, Found};
+use lockkeeper_core::cycle::hook::HookPoint;
+use lockkeeper_systemd::scripts::{self, ScriptEntry};
 use serde::Serialize;
 
 use crate::{
     error::CliError,
-    output::{Output, print, print_json},
-    render::table,
+    output::{OutputFormat, print_json, print_text},
+    render::format_table,
 };
 
 /// An entry of `rebootctl hooks`: a hook, or a misplaced file or directory in `hooks.d`.
 #[derive(Debug, Serialize)]
-pub struct Hook {
+pub struct HookEntry {
     /// The hook point, such as `pre-lock`; empty for a misplaced entry.
     pub point: String,
     pub name: String,
@@ -35,25 +35,25 @@ pub struct Hook {
 
 /// The JSON document that `hooks --json` prints.
 #[derive(Debug, Serialize)]
-struct Document {
+struct HooksOutput {
     schema: u32,
-    hooks: Vec<Hook>,
+    hooks: Vec<HookEntry>,
 }
 
 /// Lists the hooks under `root`. Returns exit code 1 if a hook cannot be run.
-pub fn hooks(output: Output, root: &Path) -> Result<u8, CliError> {
+pub fn list_hooks(output: OutputFormat, root: &Path) -> Result<u8, CliError> {
     let settings = config::load(root)?.settings;
-    let hooks = look(root, &settings.hooks);
+    let hooks = find_hooks(root, &settings.hooks);
     let code = u8::from(hooks.iter().any(|hook| hook.problem.is_some()));
-    if output == Output::Json {
-        print_json(&Document { schema: 1, hooks })?;
+    if output == OutputFormat::Json {
+        print_json(&HooksOutput { schema: 1, hooks })?;
     } else {
-        print(&rendered(&hooks))?;
+        print_text(&format_hooks(&hooks))?;
     }
     Ok(code)
 }
 
-fn rendered(hooks: &[Hook]) -> String {
+fn format_hooks(hooks: &[HookEntry]) -> String {
     if hooks.is_empty() {
         return "no hooks: to add one, put it into /etc/lockkeeper/hooks.d/POINT\n".to_owned();
     }
@@ -66,51 +66,55 @@ fn rendered(hooks: &[Hook]) -> String {
         };
         [point, &hook.name, &hook.file, &runs].map(str::to_owned)
     });
-    table(["POINT", "HOOK", "FILE", "RUNS"], rows)
+    format_table(["POINT", "HOOK", "FILE", "RUNS"], rows)
 }
 
 /// Returns a message for each hook that cannot be run, except advisory hooks, whose failure does
 /// not affect an update.
-pub(crate) fn unrunnable(root: &Path, settings: Option<&Settings>) -> Vec<String> {
+pub(crate) fn unrunnable_hooks(root: &Path, settings: Option<&Settings>) -> Vec<String> {
     let settings = settings.map_or_else(|| Settings::default().hooks, |all| all.hooks.clone());
-    let with_a_say = look(root, &settings).into_iter().filter(|hook| !hook.advisory);
-    with_a_say
-        .filter_map(|Hook { file, problem, .. }| {
+    let mandatory = find_hooks(root, &settings).into_iter().filter(|hook| !hook.advisory);
+    mandatory
+        .filter_map(|HookEntry { file, problem, .. }| {
             Some(format!("{file} cannot be run: {}", problem?))
         })
         .collect()
 }
 
-fn look(root: &Path, settings: &Hooks) -> Vec<Hook> {
-    let at_points = Point::ALL.into_iter().flat_map(|point| {
-        let word = point.word();
-        let found = scripts::find(root, &scripts::folders(&format!("hooks.d/{word}")));
-        found.into_iter().map(move |Found { name, path, program }| {
-            let full = format!("{word}/{name}");
-            Hook {
-                point: word.to_owned(),
+fn find_hooks(root: &Path, settings: &HookSettings) -> Vec<HookEntry> {
+    let at_points = HookPoint::ALL.into_iter().flat_map(|point| {
+        let point_name = point.name();
+        let found =
+            scripts::find_scripts(root, &scripts::search_dirs(&format!("hooks.d/{point_name}")));
+        found.into_iter().map(move |ScriptEntry { name, path, program }| {
+            let full = format!("{point_name}/{name}");
+            HookEntry {
+                point: point_name.to_owned(),
                 file: root.join(path).display().to_string(),
-                timeout_secs: settings.limit(&full).as_secs(),
-                advisory: !point.is_asked() || settings.is_advisory(&full),
+                timeout_secs: settings.timeout_for(&full).as_secs(),
+                advisory: !point.is_enforced() || settings.is_advisory(&full),
                 problem: program.err().map(|why| why.to_string()),
                 name,
             }
         })
     });
     // Entries of `hooks.d` that are not the directory of a hook point are never run.
-    let beside = scripts::find(root, &scripts::folders("hooks.d")).into_iter();
-    let beside = beside.filter(|found| Point::named(&found.name).is_none()).map(|found| Hook {
-        point: String::new(),
-        name: found.name,
-        file: root.join(found.path).display().to_string(),
-        timeout_secs: 0,
-        advisory: false,
-        problem: Some(format!(
-            "nothing runs here; put the hook into the directory of its point: {}",
-            Point::ALL.map(Point::word).join(", ")
-        )),
-    });
-    at_points.chain(beside).collect()
+    let misplaced = scripts::find_scripts(root, &scripts::search_dirs("hooks.d")).into_iter();
+    let misplaced =
+        misplaced.filter(|found| HookPoint::from_name(&found.name).is_none()).map(|found| {
+            HookEntry {
+                point: String::new(),
+                name: found.name,
+                file: root.join(found.path).display().to_string(),
+                timeout_secs: 0,
+                advisory: false,
+                problem: Some(format!(
+                    "nothing runs here; put the hook into the directory of its point: {}",
+                    HookPoint::ALL.map(HookPoint::name).join(", ")
+                )),
+            }
+        });
+    at_points.chain(misplaced).collect()
 }
 
 #[cfg(test)]
@@ -120,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_hook_is_named_with_its_point_and_what_cannot_run_says_why() {
+    fn hooks_are_listed_with_their_point_and_problem() {
         let dir = tempfile::tempdir().unwrap();
         for (path, mode) in [
             ("pre-lock/10-backup", 0o755),
@@ -133,7 +137,7 @@ mod tests {
             fs::write(&path, "#!/bin/sh\n").unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         }
-        let hooks = look(dir.path(), &Settings::default().hooks);
+        let hooks = find_hooks(dir.path(), &Settings::default().hooks);
         let seen: Vec<(&str, &str, bool)> = hooks
             .iter()
             .map(|hook| (hook.point.as_str(), hook.name.as_str(), hook.problem.is_some()))
@@ -145,13 +149,16 @@ mod tests {
             ("", "pre-boot", true),
         ];
         assert_eq!(seen, expected);
-        let said = unrunnable(dir.path(), None);
+        let problems = unrunnable_hooks(dir.path(), None);
         assert_eq!(
-            said.len(),
+            problems.len(),
             2,
-            "an on-failure hook that cannot run does not block updates: {said:?}"
+            "an on-failure hook that cannot run does not block updates: {problems:?}"
         );
-        assert!(said[0].contains("20-drain") && said[0].contains("not exec"), "{said:?}");
-        assert!(said[1].contains("pre-boot cannot be run: nothing runs here"), "{said:?}");
+        assert!(
+            problems[0].contains("20-drain") && problems[0].contains("not exec"),
+            "{problems:?}"
+        );
+        assert!(problems[1].contains("pre-boot cannot be run: nothing runs here"), "{problems:?}");
     }
 }

@@ -11,27 +11,27 @@ use std::{path::Path, time::Duration};
 use lockkeeper_api::AGENT_NAME;
 use lockkeeper_config::{
     self as config,
-    settings::{LOCK_FILE, LOCK_SCHEMA, LockChoice, Settings, Strategy},
+    settings::{LOCK_FILE, LOCK_SCHEMA, LockSelection, Settings, Strategy},
 };
 use lockkeeper_core::{
     cycle::{
-        adopt::origin,
-        identity::Origin,
-        state::{FILE, SCHEMA, State},
+        adopt::state_origin,
+        identity::StateOrigin,
+        state::{SCHEMA, STATE_FILE_NAME, State},
     },
     error::chain,
-    fleet::missed::may_leave,
+    fleet::missing::may_leave_fleet,
     time::BootId,
 };
-use lockkeeper_host::{boot::boot_id, foreground::Signals, node, state_file};
+use lockkeeper_host::{boot::boot_id, foreground::TerminationSignals, node, state_file};
 use lockkeeper_lock::configured;
-use lockkeeper_systemd::{Systemd, jobs::Started};
+use lockkeeper_systemd::{Systemd, jobs::JobOutcome};
 use zbus::{fdo::DBusProxy, names::BusName};
 
-use super::reach::control_proxy;
-use crate::{error::CliError, output::print};
+use super::connection::control_proxy;
+use crate::{error::CliError, output::print_text};
 
-const AGENT: &str = "lockkeeperd.service";
+const AGENT_UNIT: &str = "lockkeeperd.service";
 /// Time limit for the agent to stop or start.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -39,9 +39,9 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
 pub async fn leave(root: &Path) -> Result<u8, CliError> {
     let settings = config::load(root)?.settings;
     let dir = root.join("var/lib/lockkeeper");
-    let used = state_file::read::<LockChoice>(&dir.join(LOCK_FILE), LOCK_SCHEMA);
-    let used = used.map_err(|error| CliError::failed(&error))?;
-    if used.is_some_and(|used| !used.is_same_lock(&settings.lock_choice())) {
+    let used = state_file::read::<LockSelection>(&dir.join(LOCK_FILE), LOCK_SCHEMA);
+    let used = used.map_err(|error| CliError::from_error(&error))?;
+    if used.is_some_and(|used| !used.is_same_lock(&settings.lock_selection())) {
         return Err(CliError::Failed(
             "this machine still uses a different lock than the configured one: check what it is waiting for \
                 with `rebootctl status`, then run `rebootctl leave` again"
@@ -49,39 +49,43 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
         ));
     }
     if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
-        return print("this machine does not share a lock with other machines\n");
+        return print_text("this machine does not share a lock with other machines\n");
     }
-    let id = node::id().map_err(|error| CliError::failed(&error))?;
+    let id = node::id().map_err(|error| CliError::from_error(&error))?;
     // Do not stop an agent that has a cycle to finish. The phase can change until the agent has
     // exited, so it is checked again below.
-    let state = state_to_leave_in(&dir, &id)?;
+    let state = load_state_for_leaving(&dir, &id)?;
     let bus = match zbus::Connection::system().await {
-        Ok(bus) if runs(&bus).await => bus,
+        Ok(bus) if is_agent_running(&bus).await => bus,
         Ok(_) | Err(_) => return leave_lock(&settings, &dir, &id).await,
     };
-    let mut signals = Signals::catch().map_err(|error| CliError::failed(&error))?;
+    let mut signals = TerminationSignals::catch().map_err(|error| CliError::from_error(&error))?;
     let stop_and_leave = Box::pin(async {
         // An agent that is started again must not continue a cycle whose slot was released here.
         if is_beginning_cycle(state) {
             control_proxy().await?.cancel().await?;
         }
         stop_agent(&bus).await?;
-        if is_beginning_cycle(state_to_leave_in(&dir, &id)?) {
-            return Err(CliError::Failed("a cycle has just begun: run `rebootctl leave` again".to_owned()));
+        if is_beginning_cycle(load_state_for_leaving(&dir, &id)?) {
+            return Err(CliError::Failed(
+                "a cycle has just begun: run `rebootctl leave` again".to_owned(),
+            ));
         }
         leave_lock(&settings, &dir, &id).await
     });
     let left = tokio::select! {
         left = stop_and_leave => left,
-        _ = signals.received() => Err(CliError::Failed("interrupted".to_owned())),
+        _ = signals.recv() => Err(CliError::Failed("interrupted".to_owned())),
     };
     // Leaving failed, so restart the agent: without it the machine would get no updates, and might
     // keep a slot.
     if left.is_err() {
         match start_agent(&bus).await {
-            Ok(()) => eprintln!("rebootctl: this machine has not left; {AGENT} is running again"),
+            Ok(()) => {
+                eprintln!("rebootctl: this machine has not left; {AGENT_UNIT} is running again")
+            }
             Err(why) => eprintln!(
-                "rebootctl: this machine has not left, and its agent is stopped ({why}): run `systemctl start {AGENT}`"
+                "rebootctl: this machine has not left, and its agent is stopped ({why}): run `systemctl start {AGENT_UNIT}`"
             ),
         }
     }
@@ -90,61 +94,71 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
 
 /// Returns whether the machine holds a slot for a cycle that can still be cancelled.
 fn is_beginning_cycle(state: Option<State>) -> bool {
-    state.is_some_and(|state| state.phase.called_off().is_some())
+    state.is_some_and(|state| state.phase.into_cancelled().is_some())
 }
 
 /// Removes this machine's queue ticket, slot and node record from the lock store. The agent must
 /// not be running.
 async fn leave_lock(settings: &Settings, dir: &Path, id: &str) -> Result<u8, CliError> {
-    let Some(state) = state_to_leave_in(dir, id)? else {
-        return print("this machine has never used the lock\n");
+    let Some(state) = load_state_for_leaving(dir, id)? else {
+        return print_text("this machine has never used the lock\n");
     };
-    let (store, groups) = (configured::store(settings, dir), settings.lock_groups());
-    store.leave(&groups, id, &state.nonce).await?;
+    let (store, groups) = (configured::store_from_settings(settings, dir), settings.lock_groups());
+    store.leave_queues(&groups, id, &state.nonce).await?;
     store.release(&groups, id, &state.nonce, settings.lock.settle).await?;
-    store.say_goodbye(id).await?;
+    store.deregister_node(id).await?;
     Ok(0)
 }
 
 /// Loads the agent's state, if there is one. Fails if an update or reboot is unfinished, because
 /// the machine must then keep its slot.
-fn state_to_leave_in(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
-    let state = state_file::read::<State>(&dir.join(FILE), SCHEMA);
-    let state = state.map_err(|error| CliError::failed(&error))?;
-    let fingerprint = node::fingerprint().map_err(|error| CliError::failed(&error))?;
-    let boot = BootId(boot_id().map_err(|error| CliError::failed(&error))?);
+fn load_state_for_leaving(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
+    let state = state_file::read::<State>(&dir.join(STATE_FILE_NAME), SCHEMA);
+    let state = state.map_err(|error| CliError::from_error(&error))?;
+    let fingerprint = node::fingerprint().map_err(|error| CliError::from_error(&error))?;
+    let boot = BootId(boot_id().map_err(|error| CliError::from_error(&error))?);
     // On a cloned machine whose agent has never started, the ticket and slot in the state file
     // belong to the original machine.
-    let state =
-        state.filter(|state| origin(state, &fingerprint, &boot) != Some(Origin::AnotherMachine));
+    let state = state.filter(|state| {
+        state_origin(state, &fingerprint, &boot) != Some(StateOrigin::AnotherMachine)
+    });
     match &state {
-        Some(State { phase, .. }) if !may_leave(phase) => Err(CliError::Failed(format!(
+        Some(State { phase, .. }) if !may_leave_fleet(phase) => Err(CliError::Failed(format!(
             "this machine keeps its slot, because an update or reboot is unfinished ({}). If the machine is \
                 going away permanently, release the slot from another machine: rebootctl unlock {id}",
-            phase.word()
+            phase.name()
         ))),
         _ => Ok(state),
     }
 }
 
 async fn stop_agent(bus: &zbus::Connection) -> Result<(), CliError> {
-    Systemd::new(bus.clone()).stop(AGENT).await.map_err(|error| CliError::failed(&error))?;
+    Systemd::new(bus.clone())
+        .stop(AGENT_UNIT)
+        .await
+        .map_err(|error| CliError::from_error(&error))?;
     let ended = async {
-        while runs(bus).await {
+        while is_agent_running(bus).await {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    let late = |_| CliError::Failed(format!("{AGENT} did not stop in time: stop it, then run `rebootctl leave` again"));
-    tokio::time::timeout(AGENT_TIMEOUT, ended).await.map_err(late)
+    let timed_out = |_| {
+        CliError::Failed(format!(
+            "{AGENT_UNIT} did not stop in time: stop it, then run `rebootctl leave` again"
+        ))
+    };
+    tokio::time::timeout(AGENT_TIMEOUT, ended).await.map_err(timed_out)
 }
 
 async fn start_agent(bus: &zbus::Connection) -> Result<(), String> {
-    let jobs = Systemd::new(bus.clone()).start(&[AGENT.to_owned()], AGENT_TIMEOUT).await;
+    let jobs = Systemd::new(bus.clone()).start(&[AGENT_UNIT.to_owned()], AGENT_TIMEOUT).await;
     let mut results = jobs.map_err(|error| chain(&error))?.into_values();
-    results.find(|result| *result != Started::Done).map_or(Ok(()), |result| Err(result.to_string()))
+    results
+        .find(|result| *result != JobOutcome::Done)
+        .map_or(Ok(()), |result| Err(result.to_string()))
 }
 
-async fn runs(bus: &zbus::Connection) -> bool {
+async fn is_agent_running(bus: &zbus::Connection) -> bool {
     let Ok(daemon) = DBusProxy::new(bus).await else { return false };
     let Ok(name) = BusName::try_from(AGENT_NAME) else { return false };
     daemon.name_has_owner(name).await.unwrap_or(false)

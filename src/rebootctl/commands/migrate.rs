@@ -4,79 +4,82 @@
 use std::path::Path;
 
 use lockkeeper_config::{self as config, settings::Strategy};
-use lockkeeper_core::migrate::{Plan, Source, plan};
+use lockkeeper_core::migrate::{ForeignLockProgram, LockMigrationPlan, plan_lock_migration};
 use lockkeeper_host::node;
 use lockkeeper_lock::{
     SlotStore,
-    etcd::{Access, EtcdStore},
+    etcd::{EtcdAccess, EtcdStore},
 };
 use serde::Serialize;
 
-use super::{lock, reach, unattended};
+use super::{connection, lock, unattended};
 use crate::{
-    args::{Migration, SourceArgs},
+    args::{LockMigrationArgs, MigrateCommand},
     error::CliError,
     migrate,
-    output::{print, print_json},
+    output::{print_json, print_text},
 };
 
 /// The JSON document that `migrate locksmith --json` and `migrate airlock --json` print.
 #[derive(Debug, Serialize)]
-struct Document<'a> {
+struct LockMigrationOutput<'a> {
     schema: u32,
     dry_run: bool,
     #[serde(flatten)]
-    plan: &'a Plan,
+    plan: &'a LockMigrationPlan,
 }
 
 /// Runs a `rebootctl migrate` subcommand.
-pub async fn run(migration: &Migration) -> Result<u8, CliError> {
+pub async fn run(migration: &MigrateCommand) -> Result<u8, CliError> {
     match migration {
-        Migration::Locksmith(args) => carry(Source::Locksmith, args).await,
-        Migration::Airlock(args) => carry(Source::Airlock, args).await,
-        Migration::UnattendedUpgrades(args) => unattended::run(args).await,
+        MigrateCommand::Locksmith(args) => migrate_lock(ForeignLockProgram::Locksmith, args).await,
+        MigrateCommand::Airlock(args) => migrate_lock(ForeignLockProgram::Airlock, args).await,
+        MigrateCommand::UnattendedUpgrades(args) => unattended::run(args).await,
     }
 }
 
-async fn carry(source: Source, args: &SourceArgs) -> Result<u8, CliError> {
-    let ours = configured(&args.config_root)?;
-    let access = reach::given(&args.endpoint, &args.credentials);
-    let values = migrate::read(source, &access).await?;
-    let mut found = source.read(&values, |id| ours_of(source, id));
+async fn migrate_lock(
+    source: ForeignLockProgram,
+    args: &LockMigrationArgs,
+) -> Result<u8, CliError> {
+    let store = configured_store(&args.config_root)?;
+    let access = connection::etcd_access(&args.endpoint, &args.credentials);
+    let values = migrate::read_foreign_keys(source, &access).await?;
+    let mut found = source.parse_semaphores(&values, |id| node_id_for_holder(source, id));
     if let Some(only) = &args.group {
         found.retain(|group, _| group == only);
     }
-    let here = migrate::look(&ours, &found).await?;
-    let mut plan = plan(source, &found, &here);
+    let local_groups = migrate::read_local_groups(&store, &found).await?;
+    let mut plan = plan_lock_migration(source, &found, &local_groups);
     if !args.dry_run {
-        migrate::apply(&ours, &mut plan, &lock::admin()?).await?;
+        migrate::apply_migration(&store, &mut plan, &lock::admin_identity()?).await?;
     }
     if args.json {
-        print_json(&Document { schema: 1, dry_run: args.dry_run, plan: &plan })?;
+        print_json(&LockMigrationOutput { schema: 1, dry_run: args.dry_run, plan: &plan })?;
     } else {
-        print(&plan.to_string())?;
+        print_text(&plan.to_string())?;
     }
-    Ok(u8::from(plan.refuses()))
+    Ok(u8::from(plan.is_incomplete()))
 }
 
 /// Opens the etcd lock store in this machine's configuration, even while the strategy is still
 /// "off".
-fn configured(root: &Path) -> Result<SlotStore, CliError> {
+fn configured_store(root: &Path) -> Result<SlotStore, CliError> {
     let settings = config::load(root)?.settings;
     if matches!(settings.strategy, Strategy::Reboot | Strategy::FleetLock) {
         let why = "this machine's lock is not in etcd: set strategy = \"etcd-lock\", or \"off\" until the lock is migrated";
         return Err(CliError::Failed(why.to_owned()));
     }
-    let access = Access::from(&settings.etcd);
+    let access = EtcdAccess::from(&settings.etcd);
     Ok(SlotStore::Etcd(EtcdStore::new(&access, &settings.etcd.prefix)))
 }
 
 /// Maps a holder id of the other program to a lockkeeper node id. locksmith uses machine ids, from
 /// which node ids are derived. airlock's ids come from its clients, which send the same ids to our
 /// hub, so they need no mapping.
-fn ours_of(source: Source, id: &str) -> Option<String> {
+fn node_id_for_holder(source: ForeignLockProgram, id: &str) -> Option<String> {
     match source {
-        Source::Locksmith => node::id_of(id),
-        Source::Airlock => None,
+        ForeignLockProgram::Locksmith => node::id_from_machine_id(id),
+        ForeignLockProgram::Airlock => None,
     }
 }

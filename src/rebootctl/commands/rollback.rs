@@ -3,11 +3,11 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 
-use super::reach::control_proxy;
+use super::connection::control_proxy;
 use crate::{
     error::CliError,
-    output::{print, print_json},
-    rollback::{RollbackArgs, describe},
+    output::{print_json, print_text},
+    rollback::{RollbackArgs, format_rollback_preview},
 };
 
 pub async fn rollback(args: RollbackArgs) -> Result<u8, CliError> {
@@ -21,7 +21,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<u8, CliError> {
         return Err(CliError::Failed(format!("cannot roll back: {why}")));
     };
     if !args.json {
-        print(&describe(&preview))?;
+        print_text(&format_rollback_preview(&preview))?;
     }
     if args.dry_run {
         return Ok(0);
@@ -35,7 +35,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<u8, CliError> {
     }
     let when =
         if args.now { "now" } else { "in the maintenance window (--now does not wait for it)" };
-    print(&format!(
+    print_text(&format!(
         "the rollback is requested, and queues for a slot {when}\n`rebootctl explain` shows what it is waiting \
             for, `rebootctl cancel` cancels it\n"
     ))

@@ -4,33 +4,33 @@
 use std::{collections::BTreeSet, path::Path};
 
 use lockkeeper_config as config;
-use lockkeeper_core::reboot::stale::{Mode, Rules};
+use lockkeeper_core::reboot::stale::{StaleRestartMode, StaleRestartRules};
 use lockkeeper_stale::{
     self as stale,
-    restarted::{self, RESTARTED},
+    restarted::{self, RESTARTED_UNITS_PATH},
 };
 use lockkeeper_systemd::Systemd;
 
 use crate::{
     error::CliError,
-    output::{Output, print},
+    output::{OutputFormat, print_text},
     render,
 };
 
-pub fn names() -> Result<u8, CliError> {
-    let scan = stale::scan(Path::new("/proc"));
-    let scan = scan.map_err(|error| CliError::failed(&error))?;
+pub fn print_stale_unit_names() -> Result<u8, CliError> {
+    let scan = stale::scan_processes(Path::new("/proc"));
+    let scan = scan.map_err(|error| CliError::from_error(&error))?;
     let units: BTreeSet<String> = scan.stale.into_iter().filter_map(|found| found.unit).collect();
-    print(&units.into_iter().map(|unit| unit + "\n").collect::<String>())
+    print_text(&units.into_iter().map(|unit| unit + "\n").collect::<String>())
 }
 
-pub async fn stale(output: Output) -> Result<u8, CliError> {
+pub async fn show_stale_units(output: OutputFormat) -> Result<u8, CliError> {
     let loaded = config::load(Path::new("/"));
     let settings = loaded.map_err(|errors| CliError::Config(errors.to_string()))?.settings;
-    let rules = Rules {
+    let rules = StaleRestartRules {
         // List stale services even if restarts are turned off, since the user asked for the list.
         mode: match settings.services.restart {
-            Mode::Off => Mode::List,
+            StaleRestartMode::Off => StaleRestartMode::List,
             other => other,
         },
         never: settings.services.never,
@@ -38,9 +38,9 @@ pub async fn stale(output: Output) -> Result<u8, CliError> {
         ignore: settings.workloads.ignore,
     };
     // Only root can read the record of restarted services, just as only root sees all processes.
-    let done = restarted::read(Path::new(RESTARTED)).unwrap_or_default();
+    let done = restarted::read(Path::new(RESTARTED_UNITS_PATH)).unwrap_or_default();
     let systemd = Systemd::new(zbus::Connection::system().await?);
-    let looked = stale::look(&systemd, &rules, &done).await;
-    let (report, _) = looked.map_err(|error| CliError::failed(&error))?;
-    output.print(&report, render::stale)
+    let inspection = stale::check_stale_processes(&systemd, &rules, &done).await;
+    let (report, _) = inspection.map_err(|error| CliError::from_error(&error))?;
+    output.print(&report, render::format_stale_report)
 }

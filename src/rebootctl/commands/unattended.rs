@@ -10,9 +10,9 @@ use std::{
 
 use lockkeeper_config::{self as config, settings::Strategy};
 use lockkeeper_core::{
-    doctor::Unattended,
+    doctor::UnattendedUpgradesActivity,
     error::chain,
-    migrate::unattended::{Left, Options, Translation, translate},
+    migrate::unattended::{AptOptions, UnattendedTranslation, UnmigratedOption, translate},
 };
 use serde::Serialize;
 
@@ -20,22 +20,22 @@ use crate::{
     args::UnattendedArgs,
     error::CliError,
     migrate::unattended,
-    output::{print, print_json},
+    output::{print_json, print_text},
 };
 
 /// File name of the generated drop-in. The administrator's drop-ins with higher numbers override
 /// it.
-const NAME: &str = "20-unattended-upgrades.toml";
+const DROP_IN_NAME: &str = "20-unattended-upgrades.toml";
 
 /// The result of the migration. `--json` prints it, and the text output is formatted from it.
 #[derive(Debug, Serialize)]
-struct Document {
+struct UnattendedMigrationOutput {
     schema: u32,
     dry_run: bool,
     /// The drop-in that is written, or would be in a dry run. `None` if nothing can be written.
     drop_in: Option<DropIn>,
     /// The options of unattended-upgrades that were not migrated.
-    left: Vec<Left>,
+    left: Vec<UnmigratedOption>,
     /// The file that disables unattended-upgrades, if `--switch-over` was given and is possible.
     switched_over: Option<PathBuf>,
     /// Why unattended-upgrades was not disabled although `--switch-over` was given.
@@ -44,7 +44,7 @@ struct Document {
     still_on: bool,
     /// Whether lockkeeper's strategy is "off", so that it installs nothing.
     #[serde(skip)]
-    off: bool,
+    is_strategy_off: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -55,20 +55,24 @@ struct DropIn {
 
 /// Migrates the configuration of unattended-upgrades, and prints the result.
 pub async fn run(args: &UnattendedArgs) -> Result<u8, CliError> {
-    let options = unattended::read(args.apt_config.as_deref()).await;
-    let options = options.map_err(|error| CliError::failed(&error))?;
-    let document = if options.is_known() { carry(args, &options).await? } else { nothing(args) };
+    let options = unattended::read_apt_options(args.apt_config.as_deref()).await;
+    let options = options.map_err(|error| CliError::from_error(&error))?;
+    let document = if options.has_unattended_config() {
+        migrate_options(args, &options).await?
+    } else {
+        empty_output(args)
+    };
     if args.json {
         print_json(&document)?;
     } else {
-        print(&text(&document))?;
+        print_text(&format_output(&document))?;
     }
     let blocked = document.left.iter().any(|left| left.blocks);
     Ok(u8::from(blocked || document.not_switched_over.is_some()))
 }
 
-fn nothing(args: &UnattendedArgs) -> Document {
-    Document {
+fn empty_output(args: &UnattendedArgs) -> UnattendedMigrationOutput {
+    UnattendedMigrationOutput {
         schema: 1,
         dry_run: args.dry_run,
         drop_in: None,
@@ -76,27 +80,33 @@ fn nothing(args: &UnattendedArgs) -> Document {
         switched_over: None,
         not_switched_over: None,
         still_on: false,
-        off: false,
+        is_strategy_off: false,
     }
 }
 
-async fn carry(args: &UnattendedArgs, options: &Options) -> Result<Document, CliError> {
+async fn migrate_options(
+    args: &UnattendedArgs,
+    options: &AptOptions,
+) -> Result<UnattendedMigrationOutput, CliError> {
     let root = &args.config_root;
     let mut translation = translate(options);
-    spare(&mut translation, root)?;
-    let does = options.does(unattended::installed(root));
-    let mut document = Document { still_on: does != Unattended::Nothing, ..nothing(args) };
+    skip_already_configured(&mut translation, root)?;
+    let activity = options.unattended_activity(unattended::detect_installation(root));
+    let mut document = UnattendedMigrationOutput {
+        still_on: activity != UnattendedUpgradesActivity::Inactive,
+        ..empty_output(args)
+    };
     if translation.blockers().next().is_none() {
-        let toml = translation.toml();
-        let loaded = config::load_with(root, NAME, &toml)?;
-        document.off = loaded.settings.strategy == Strategy::Off;
-        let file = root.join("etc/lockkeeper/conf.d").join(NAME);
-        if !is_there(&file, &toml)? && !args.dry_run {
-            write(&file, &toml)?;
+        let toml = translation.to_toml();
+        let loaded = config::load_with_drop_in(root, DROP_IN_NAME, &toml)?;
+        document.is_strategy_off = loaded.settings.strategy == Strategy::Off;
+        let file = root.join("etc/lockkeeper/conf.d").join(DROP_IN_NAME);
+        if !is_drop_in_current(&file, &toml)? && !args.dry_run {
+            write_drop_in(&file, &toml)?;
         }
         document.drop_in = Some(DropIn { file, toml });
     }
-    document.left = translation.left;
+    document.left = translation.unmigrated;
     if args.switch_over {
         switch_over(args, &mut document).await;
     }
@@ -105,50 +115,52 @@ async fn carry(args: &UnattendedArgs, options: &Options) -> Result<Document, Cli
 
 /// Drops the translated settings that the administrator has already set in `/etc/lockkeeper`, so
 /// that they are not overridden.
-fn spare(translation: &mut Translation, root: &Path) -> Result<(), CliError> {
+fn skip_already_configured(
+    translation: &mut UnattendedTranslation,
+    root: &Path,
+) -> Result<(), CliError> {
     let loaded = config::load(root)?;
-    let own = root.join("etc/lockkeeper");
-    translation.spare(|key| {
+    let admin_config_dir = root.join("etc/lockkeeper");
+    translation.defer_to_existing_settings(|key| {
         let key = if key == "window" { "window[0].start" } else { key };
-        let place = loaded.origin(key)?.place()?;
-        let ours = place.file.file_name().is_some_and(|name| name == NAME);
-        (place.file.starts_with(&own) && !ours).then(|| place.to_string())
+        let place = loaded.origin(key)?.location()?;
+        let is_generated = place.file.file_name().is_some_and(|name| name == DROP_IN_NAME);
+        (place.file.starts_with(&admin_config_dir) && !is_generated).then(|| place.to_string())
     });
     Ok(())
 }
 
 /// Returns whether the drop-in already exists with this content. Fails if it has other content,
 /// which may be an administrator's edit.
-fn is_there(file: &Path, toml: &str) -> Result<bool, CliError> {
+fn is_drop_in_current(file: &Path, toml: &str) -> Result<bool, CliError> {
     let why = match fs::read_to_string(file) {
         Ok(text) if text == toml => return Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Ok(_) => {
-            "already exists with different content: review it, remove it, and run this again"
-                .to_owned()
-        }
+        Ok(_) => "already exists with different content: review it, remove it, and run this again"
+            .to_owned(),
         Err(error) => format!("cannot be read: {error}"),
     };
     Err(CliError::Failed(format!("{} {why}", file.display())))
 }
 
-fn write(file: &Path, toml: &str) -> Result<(), CliError> {
-    let folder = file.parent().unwrap_or(Path::new("/"));
-    let written = fs::create_dir_all(folder).and_then(|()| unattended::put(file, toml));
+fn write_drop_in(file: &Path, toml: &str) -> Result<(), CliError> {
+    let dir = file.parent().unwrap_or(Path::new("/"));
+    let written =
+        fs::create_dir_all(dir).and_then(|()| unattended::write_world_readable(file, toml));
     let failed = |error| CliError::Failed(format!("cannot write {}: {error}", file.display()));
     written.map_err(failed)
 }
 
 /// Disables unattended-upgrades, but only if lockkeeper will install updates in its place.
-async fn switch_over(args: &UnattendedArgs, document: &mut Document) {
+async fn switch_over(args: &UnattendedArgs, document: &mut UnattendedMigrationOutput) {
     let why = if document.drop_in.is_none() {
         "resolve the options above first".to_owned()
-    } else if document.off {
+    } else if document.is_strategy_off {
         "strategy is \"off\", so nothing would install updates here: choose a strategy in \
             /etc/lockkeeper/lockkeeper.toml, and run this again"
             .to_owned()
     } else if args.dry_run {
-        document.switched_over = Some(args.config_root.join(unattended::SWITCH));
+        document.switched_over = Some(args.config_root.join(unattended::SWITCH_OVER_FILE));
         return;
     } else {
         match unattended::switch_over(&args.config_root, args.apt_config.as_deref()).await {
@@ -163,7 +175,7 @@ async fn switch_over(args: &UnattendedArgs, document: &mut Document) {
     document.not_switched_over = Some(why);
 }
 
-fn text(document: &Document) -> String {
+fn format_output(document: &UnattendedMigrationOutput) -> String {
     let mut text = String::new();
     let would = if document.dry_run { "would be" } else { "is" };
     if let Some(DropIn { file, toml }) = &document.drop_in {
@@ -172,16 +184,16 @@ fn text(document: &Document) -> String {
             let _ = writeln!(text, "    {line}");
         }
     }
-    let (open, rest): (Vec<_>, Vec<_>) = document.left.iter().partition(|left| left.blocks);
+    let (blocking, rest): (Vec<_>, Vec<_>) = document.left.iter().partition(|left| left.blocks);
     for (title, left) in [
-        ("Nothing is written until you have configured these in /etc/lockkeeper:", open),
+        ("Nothing is written until you have configured these in /etc/lockkeeper:", blocking),
         ("Not carried over:", rest),
     ] {
         if !left.is_empty() {
             let gap = if text.is_empty() { "" } else { "\n" };
             let _ = writeln!(text, "{gap}{title}");
         }
-        for Left { option, why, .. } in left {
+        for UnmigratedOption { option, why, .. } in left {
             let _ = writeln!(text, "  {option}\n      {why}");
         }
     }
@@ -189,7 +201,7 @@ fn text(document: &Document) -> String {
         return "nothing to migrate: unattended-upgrades is not configured here\n".to_owned();
     }
     text.push('\n');
-    text.push_str(&standing(document));
+    text.push_str(&format_switch_over_status(document));
     if !document.dry_run && document.drop_in.is_some() {
         text.push_str("Reload the agent to apply it: systemctl reload lockkeeperd\n");
     }
@@ -197,7 +209,7 @@ fn text(document: &Document) -> String {
 }
 
 /// Returns the sentences that say whether unattended-upgrades still runs after the migration.
-fn standing(document: &Document) -> String {
+fn format_switch_over_status(document: &UnattendedMigrationOutput) -> String {
     if let Some(file) = &document.switched_over {
         let file = file.display();
         return if document.dry_run {
@@ -206,9 +218,9 @@ fn standing(document: &Document) -> String {
             format!("unattended-upgrades is disabled. To enable it again: rm {file}\n")
         };
     }
-    let not = document.not_switched_over.as_ref();
-    let mut text = not.map_or_else(String::new, |why| format!("Not switched over: {why}.\n"));
-    text.push_str(match (document.still_on, document.off || document.drop_in.is_none()) {
+    let refusal = document.not_switched_over.as_ref();
+    let mut text = refusal.map_or_else(String::new, |why| format!("Not switched over: {why}.\n"));
+    text.push_str(match (document.still_on, document.is_strategy_off || document.drop_in.is_none()) {
         (false, _) => "unattended-upgrades does not run here.\n",
         (true, true) => "unattended-upgrades continues to install updates here, as before.\n",
         (true, false) => {

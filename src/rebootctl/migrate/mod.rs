@@ -3,25 +3,28 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::migrate::Source;
+use lockkeeper_core::migrate::ForeignLockProgram;
 use lockkeeper_lock::{
     StoreError,
-    etcd::{Access, foreign},
+    etcd::{EtcdAccess, foreign},
 };
 
-mod carry;
-mod keys_api;
+mod etcd_v2;
+mod import;
 pub mod unattended;
 
-pub use carry::{apply, look};
+pub use import::{apply_migration, read_local_groups};
 
 /// Reads all etcd keys and values under the prefix of `source`. Finding none is not an error.
 ///
 /// # Errors
 /// Fails if etcd cannot be reached, or does not serve the API version that `source` uses.
-pub async fn read(source: Source, access: &Access) -> Result<BTreeMap<String, String>, StoreError> {
+pub async fn read_foreign_keys(
+    source: ForeignLockProgram,
+    access: &EtcdAccess,
+) -> Result<BTreeMap<String, String>, StoreError> {
     match source {
-        Source::Locksmith => keys_api::read(access, source.prefix()).await,
-        Source::Airlock => foreign::read(access, source.prefix()).await,
+        ForeignLockProgram::Locksmith => etcd_v2::read_prefix(access, source.key_prefix()).await,
+        ForeignLockProgram::Airlock => foreign::read_prefix(access, source.key_prefix()).await,
     }
 }

@@ -8,20 +8,20 @@ use std::{
 };
 
 use lockkeeper_core::{
-    doctor::Unattended,
-    migrate::unattended::{Installed, Options},
+    doctor::UnattendedUpgradesActivity,
+    migrate::unattended::{AptOptions, UnattendedInstallation},
 };
 use lockkeeper_host::{
-    command::{Command, CommandError},
+    command::{CommandError, HostCommand},
     state_file,
 };
-use lockkeeper_systemd::files::starts;
+use lockkeeper_systemd::unit_files::may_start;
 
 /// The apt configuration file that disables unattended-upgrades. Removing lockkeeper's package also
 /// removes this file, so that the machine is not left without any updates.
-pub const SWITCH: &str = "etc/apt/apt.conf.d/99lockkeeper";
+pub const SWITCH_OVER_FILE: &str = "etc/apt/apt.conf.d/99lockkeeper";
 
-const SWITCHED: &str = "\
+const SWITCH_OVER_CONTENT: &str = "\
 // Made by `rebootctl migrate unattended-upgrades --switch-over`: lockkeeper updates this machine.
 // Remove this file to enable unattended-upgrades again.
 APT::Periodic::Unattended-Upgrade \"0\";
@@ -30,19 +30,16 @@ Unattended-Upgrade::InstallOnShutdown \"false\";
 
 /// Why unattended-upgrades could not be disabled. Nothing has been changed in that case.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SwitchError {
+pub(crate) enum SwitchOverError {
     /// The switch-over file cannot be written or removed.
     #[error("cannot write {}", path.display())]
-    File {
-        path: PathBuf,
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     /// Running `apt-config` failed.
     #[error(transparent)]
     Apt(#[from] CommandError),
     /// A file that apt reads later overrides the switch-over file.
     #[error("{} is overridden by a file that apt reads later{}: remove that setting, and run this again", path.display(), format_file_list(.by))]
-    Overruled {
+    Overridden {
         /// Path of the switch-over file.
         path: PathBuf,
         /// The files that may override it.
@@ -52,22 +49,23 @@ pub(crate) enum SwitchError {
 
 /// Reads all of apt's options with `apt-config dump`. If `apt_config` is given, it is passed to apt
 /// as `APT_CONFIG`.
-pub async fn read(apt_config: Option<&Path>) -> Result<Options, CommandError> {
-    let dump = Command::new("apt-config").args(["dump", "--format", "%F=%V%n"]);
+pub async fn read_apt_options(apt_config: Option<&Path>) -> Result<AptOptions, CommandError> {
+    let dump = HostCommand::new("apt-config").args(["dump", "--format", "%F=%V%n"]);
     let dump = match apt_config {
         Some(file) => dump.env("APT_CONFIG", file),
         None => dump,
     };
-    Ok(Options::parse(&dump.output().await?))
+    Ok(AptOptions::parse(&dump.output().await?))
 }
 
 /// Returns which parts of unattended-upgrades are installed and enabled on the system at `root`.
 #[must_use]
-pub fn installed(root: &Path) -> Installed {
-    Installed {
+pub fn detect_installation(root: &Path) -> UnattendedInstallation {
+    UnattendedInstallation {
         program: root.join("usr/bin/unattended-upgrade").exists(),
-        timer: starts(root, "apt-daily-upgrade.timer") && starts(root, "apt-daily-upgrade.service"),
-        service: starts(root, "unattended-upgrades.service"),
+        timer: may_start(root, "apt-daily-upgrade.timer")
+            && may_start(root, "apt-daily-upgrade.service"),
+        service: may_start(root, "unattended-upgrades.service"),
     }
 }
 
@@ -76,44 +74,46 @@ pub fn installed(root: &Path) -> Installed {
 pub(crate) async fn switch_over(
     root: &Path,
     apt_config: Option<&Path>,
-) -> Result<PathBuf, SwitchError> {
-    let path = root.join(SWITCH);
-    let failed = |source| SwitchError::File { path: path.clone(), source };
-    put(&path, SWITCHED).map_err(failed)?;
-    let everything = Installed { program: true, timer: true, service: true };
-    let seen = read(apt_config).await;
-    if seen.as_ref().is_ok_and(|options| options.does(everything) == Unattended::Nothing) {
+) -> Result<PathBuf, SwitchOverError> {
+    let path = root.join(SWITCH_OVER_FILE);
+    let failed = |source| SwitchOverError::File { path: path.clone(), source };
+    write_world_readable(&path, SWITCH_OVER_CONTENT).map_err(failed)?;
+    let everything = UnattendedInstallation { program: true, timer: true, service: true };
+    let reread = read_apt_options(apt_config).await;
+    if reread.as_ref().is_ok_and(|options| {
+        options.unattended_activity(everything) == UnattendedUpgradesActivity::Inactive
+    }) {
         return Ok(path);
     }
     fs::remove_file(&path).map_err(failed)?;
-    seen?;
-    let by = read_later(root, &path);
-    Err(SwitchError::Overruled { path, by })
+    reread?;
+    let by = possibly_overriding_files(root, &path);
+    Err(SwitchOverError::Overridden { path, by })
 }
 
 /// Returns whether `--switch-over` has disabled unattended-upgrades.
 #[must_use]
 pub(crate) fn is_switched_over(root: &Path) -> bool {
-    root.join(SWITCH).exists()
+    root.join(SWITCH_OVER_FILE).exists()
 }
 
 /// Writes a file durably and makes it world-readable, regardless of the umask.
-pub fn put(path: &Path, text: &str) -> io::Result<()> {
+pub fn write_world_readable(path: &Path, text: &str) -> io::Result<()> {
     state_file::replace(path, text.as_bytes(), 0o644)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o644))
 }
 
 /// Returns the files that apt reads after `ours` and that mention unattended-upgrades.
-fn read_later(root: &Path, ours: &Path) -> Vec<PathBuf> {
+fn possibly_overriding_files(root: &Path, ours: &Path) -> Vec<PathBuf> {
     let parts = ours.parent().and_then(|parts| fs::read_dir(parts).ok()).into_iter().flatten();
     let mut parts: Vec<PathBuf> = parts.filter_map(|entry| Some(entry.ok()?.path())).collect();
     parts.sort();
     let later = parts.into_iter().filter(|path| path.file_name() > ours.file_name());
-    let speaks = |path: &PathBuf| {
+    let mentions_unattended = |path: &PathBuf| {
         let text = fs::read_to_string(path).unwrap_or_default().to_ascii_lowercase();
         text.contains("unattended-upgrade")
     };
-    later.chain([root.join("etc/apt/apt.conf")]).filter(speaks).collect()
+    later.chain([root.join("etc/apt/apt.conf")]).filter(mentions_unattended).collect()
 }
 
 fn format_file_list(files: &[PathBuf]) -> String {

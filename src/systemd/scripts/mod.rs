@@ -13,34 +13,34 @@ use std::{
 };
 
 use lockkeeper_core::text::{self, Precision};
-use tail::Tail;
+use tail::OutputTail;
 use zbus::Connection;
 
-use crate::oneshot::{self, Oneshot, OneshotError};
+use crate::oneshot::{self, OneshotError, OneshotSpec};
 
-mod folders;
+mod discovery;
 mod tail;
 
-pub use folders::{Found, Unrunnable, find};
+pub use discovery::{ScriptEntry, UnrunnableScript, find_scripts};
 
 /// The fixed environment of every script. Nothing is inherited from the caller.
-const ENVIRONMENT: [&str; 3] = [
+const BASE_ENVIRONMENT: [&str; 3] = [
     "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin",
     "HOME=/root",
     "LC_ALL=C.UTF-8",
 ];
 /// The exit status with which systemd reports that a program could not be executed.
-const NOT_EXECUTED: i32 = 203;
+const EXIT_EXEC: i32 = 203;
 
 /// Returns the three directories of a script set, such as `health.d`, lowest precedence first.
 #[must_use]
-pub fn folders(set: &str) -> [PathBuf; 3] {
+pub fn search_dirs(set: &str) -> [PathBuf; 3] {
     ["usr/lib/lockkeeper", "etc/lockkeeper", "run/lockkeeper"].map(|at| Path::new(at).join(set))
 }
 
 /// The parameters for one run of a script.
 #[derive(Debug)]
-pub struct Order<'a> {
+pub struct ScriptSpec<'a> {
     /// The unit name, such as `lockkeeper-check-10-disk.service`. Only one unit with a given name
     /// runs at a time.
     pub unit: &'a str,
@@ -59,40 +59,40 @@ pub struct Order<'a> {
 
 /// How a script ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ScriptExit {
     /// The script exited with status 0.
-    Well,
+    Success,
     /// The script exited with this non-zero status.
     Status(i32),
     /// The script was killed by this signal.
     Signal(i32),
     /// The script exceeded this timeout.
-    Late(Duration),
+    TimedOut(Duration),
     /// The script could not be executed.
-    Unstarted,
+    ExecFailed,
     /// An administrator or systemd stopped the script's unit.
     Stopped,
 }
 
 /// How a script ended, and the last part of its output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ended {
-    pub end: End,
+pub struct ScriptResult {
+    pub exit: ScriptExit,
     /// The last few kilobytes of the script's standard output and standard error, without control
     /// characters.
-    pub said: String,
+    pub output: String,
 }
 
-impl fmt::Display for End {
+impl fmt::Display for ScriptExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Well => f.write_str("succeeded"),
+            Self::Success => f.write_str("succeeded"),
             Self::Status(status) => write!(f, "failed with exit status {status}"),
             Self::Signal(signal) => write!(f, "was ended by signal {signal}"),
-            Self::Late(limit) => {
+            Self::TimedOut(limit) => {
                 write!(f, "took longer than {}", text::duration(*limit, Precision::Seconds))
             }
-            Self::Unstarted => f.write_str("cannot be executed"),
+            Self::ExecFailed => f.write_str("cannot be executed"),
             Self::Stopped => f.write_str("was stopped"),
         }
     }
@@ -101,18 +101,18 @@ impl fmt::Display for End {
 /// How a script failed, with the last lines of its output. The message is meant to follow the
 /// script's name.
 #[derive(Debug, thiserror::Error)]
-#[error("{end}{}{last_lines}", if last_lines.is_empty() { "" } else { ": " })]
-pub struct Complaint {
-    end: End,
+#[error("{exit}{}{last_lines}", if last_lines.is_empty() { "" } else { ": " })]
+pub struct ScriptFailure {
+    exit: ScriptExit,
     last_lines: String,
 }
 
-impl Ended {
+impl ScriptResult {
     /// Returns how the script failed, or `None` if it succeeded.
     #[must_use]
-    pub fn complaint(&self) -> Option<Complaint> {
-        (self.end != End::Well)
-            .then(|| Complaint { end: self.end, last_lines: tail::last_lines(&self.said) })
+    pub fn failure(&self) -> Option<ScriptFailure> {
+        (self.exit != ScriptExit::Success)
+            .then(|| ScriptFailure { exit: self.exit, last_lines: tail::last_lines(&self.output) })
     }
 }
 
@@ -121,40 +121,40 @@ impl Ended {
 ///
 /// Callers must not run the same unit name concurrently. If a run started by an earlier lockkeeper
 /// process is still going, waits for it and then runs the script again.
-pub async fn run(bus: &Connection, order: &Order<'_>) -> Result<Ended, OneshotError> {
-    let input = oneshot::in_memory(order.input).map_err(OneshotError::io(order.unit))?;
-    run_with(bus, order, input).await
+pub async fn run(bus: &Connection, spec: &ScriptSpec<'_>) -> Result<ScriptResult, OneshotError> {
+    let input = oneshot::input_memfd(spec.input).map_err(OneshotError::io(spec.unit))?;
+    run_with_stdin_fd(bus, spec, input).await
 }
 
 /// Like [`run`], but takes an open file descriptor as the standard input.
-pub(crate) async fn run_with(
+pub(crate) async fn run_with_stdin_fd(
     bus: &Connection,
-    order: &Order<'_>,
+    spec: &ScriptSpec<'_>,
     input: Option<OwnedFd>,
-) -> Result<Ended, OneshotError> {
-    let (tail, output) = Tail::begin().map_err(OneshotError::io(order.unit))?;
-    let environment: Vec<&str> = ENVIRONMENT.iter().chain(order.environment).copied().collect();
-    let program = order.program.to_string_lossy();
+) -> Result<ScriptResult, OneshotError> {
+    let (tail, output) = OutputTail::start().map_err(OneshotError::io(spec.unit))?;
+    let environment: Vec<&str> = BASE_ENVIRONMENT.iter().chain(spec.environment).copied().collect();
+    let program = spec.program.to_string_lossy();
     let argv: Vec<&str> =
-        std::iter::once(&*program).chain(order.arguments.iter().copied()).collect();
-    let unit = Oneshot {
-        name: order.unit,
-        description: order.description,
+        std::iter::once(&*program).chain(spec.arguments.iter().copied()).collect();
+    let unit = OneshotSpec {
+        name: spec.unit,
+        description: spec.description,
         argv: &argv,
         environment: &environment,
-        limit: order.limit,
+        limit: spec.limit,
         user: None,
     };
-    let result = oneshot::run_with(bus, &unit, input, output).await?;
-    let end = match (&*result.word, result.signal, result.status) {
-        ("success", ..) => End::Well,
-        ("timeout", ..) => End::Late(order.limit),
-        (_, None, NOT_EXECUTED) => End::Unstarted,
-        ("exit-code", None, status) => End::Status(status),
-        (_, Some(signal), _) => End::Signal(signal),
-        _ => End::Stopped,
+    let result = oneshot::run_with_stdin_fd(bus, &unit, input, output).await?;
+    let exit = match (&*result.result, result.signal, result.status) {
+        ("success", ..) => ScriptExit::Success,
+        ("timeout", ..) => ScriptExit::TimedOut(spec.limit),
+        (_, None, EXIT_EXEC) => ScriptExit::ExecFailed,
+        ("exit-code", None, status) => ScriptExit::Status(status),
+        (_, Some(signal), _) => ScriptExit::Signal(signal),
+        _ => ScriptExit::Stopped,
     };
-    Ok(Ended { end, said: tail.end().await })
+    Ok(ScriptResult { exit, output: tail.finish().await })
 }
 
 #[cfg(test)]
@@ -162,21 +162,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_complaint_says_how_it_ended_and_its_last_words() {
-        let said = |end, said: &str| {
-            Ended { end, said: said.to_owned() }.complaint().map(|why| why.to_string())
+    fn failure_message_has_the_exit_reason_and_the_last_output() {
+        let message = |end, output: &str| {
+            ScriptResult { exit: end, output: output.to_owned() }
+                .failure()
+                .map(|why| why.to_string())
         };
-        assert_eq!(said(End::Well, "all is well"), None);
+        assert_eq!(message(ScriptExit::Success, "all is well"), None);
         assert_eq!(
-            said(End::Status(3), "looking\n\ndisk is full\n").unwrap(),
+            message(ScriptExit::Status(3), "looking\n\ndisk is full\n").unwrap(),
             "failed with exit status 3: looking; disk is full"
         );
-        assert_eq!(said(End::Late(Duration::from_secs(5)), "").unwrap(), "took longer than 5 s");
         assert_eq!(
-            said(End::Late(Duration::from_millis(1500)), " ").unwrap(),
+            message(ScriptExit::TimedOut(Duration::from_secs(5)), "").unwrap(),
+            "took longer than 5 s"
+        );
+        assert_eq!(
+            message(ScriptExit::TimedOut(Duration::from_millis(1500)), " ").unwrap(),
             "took longer than 1.500 s"
         );
-        assert_eq!(said(End::Signal(9), "").unwrap(), "was ended by signal 9");
-        assert_eq!(said(End::Unstarted, "").unwrap(), "cannot be executed");
+        assert_eq!(message(ScriptExit::Signal(9), "").unwrap(), "was ended by signal 9");
+        assert_eq!(message(ScriptExit::ExecFailed, "").unwrap(), "cannot be executed");
     }
 }

@@ -7,61 +7,61 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::text::{Replacement, printable};
+use lockkeeper_core::text::{Replacement, sanitize};
 use lockkeeper_host::command;
 use tokio::{io::AsyncReadExt, net::unix::pipe, sync::watch, task::JoinHandle, time::timeout};
 
 /// How many bytes from the end of a script's output are kept.
-const KEPT: usize = 8 << 10;
+const MAX_TAIL_BYTES: usize = 8 << 10;
 /// Limits for the excerpt of a script's output that an error message quotes.
-const LINES: usize = 3;
-const LETTERS: usize = 300;
+const MAX_EXCERPT_LINES: usize = 3;
+const MAX_EXCERPT_CHARS: usize = 300;
 /// How long to wait for end of file after the script has exited. Its children may keep the pipe
 /// open, but its own output has been read by then.
-const PATIENCE: Duration = Duration::from_millis(500);
+const OUTPUT_EOF_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reads a pipe in the background, and keeps the last bytes.
-pub(super) struct Tail {
+pub(super) struct OutputTail {
     kept: watch::Receiver<Vec<u8>>,
     reading: JoinHandle<()>,
 }
 
-impl Tail {
+impl OutputTail {
     /// Creates a pipe and starts reading from it. Also returns the write end, for the script.
-    pub fn begin() -> io::Result<(Self, PipeWriter)> {
+    pub fn start() -> io::Result<(Self, PipeWriter)> {
         let (reader, writer) = io::pipe()?;
         let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
         let (sender, kept) = watch::channel(Vec::new());
-        Ok((Self { kept, reading: tokio::spawn(read(reader, sender)) }, writer))
+        Ok((Self { kept, reading: tokio::spawn(read_tail(reader, sender)) }, writer))
     }
 
     /// Waits briefly for end of file, and returns the kept output with control characters replaced.
-    pub async fn end(mut self) -> String {
-        let _ = timeout(PATIENCE, &mut self.reading).await;
-        printable(&String::from_utf8_lossy(&self.kept.borrow()), Replacement::Space, &['\n'])
+    pub async fn finish(mut self) -> String {
+        let _ = timeout(OUTPUT_EOF_TIMEOUT, &mut self.reading).await;
+        sanitize(&String::from_utf8_lossy(&self.kept.borrow()), Replacement::Space, &['\n'])
     }
 }
 
-impl Drop for Tail {
+impl Drop for OutputTail {
     fn drop(&mut self) {
         self.reading.abort();
     }
 }
 
-async fn read(mut reader: pipe::Receiver, kept: watch::Sender<Vec<u8>>) {
-    let mut buffer = vec![0; KEPT];
+async fn read_tail(mut reader: pipe::Receiver, kept: watch::Sender<Vec<u8>>) {
+    let mut buffer = vec![0; MAX_TAIL_BYTES];
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
         kept.send_modify(|kept| {
             kept.extend_from_slice(&buffer[..count]);
-            kept.drain(..kept.len().saturating_sub(KEPT));
+            kept.drain(..kept.len().saturating_sub(MAX_TAIL_BYTES));
         });
     }
 }
 
 /// Returns the last lines of `text`, shortened to fit into an error message.
 pub(super) fn last_lines(text: &str) -> String {
-    let lines = command::last_lines(text, LINES);
-    let over = lines.chars().count().saturating_sub(LETTERS);
+    let lines = command::last_lines(text, MAX_EXCERPT_LINES);
+    let over = lines.chars().count().saturating_sub(MAX_EXCERPT_CHARS);
     if over == 0 {
         return lines;
     }
@@ -75,8 +75,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_end_of_a_long_output_is_kept_and_nobody_waits() {
-        let (tail, mut writer) = Tail::begin().unwrap();
+    async fn end_of_a_long_output_is_kept_and_the_writer_never_blocks() {
+        let (tail, mut writer) = OutputTail::start().unwrap();
         let writing = tokio::task::spawn_blocking(move || {
             for _ in 0..100 {
                 writer.write_all(&[b'x'; 10_000]).unwrap();
@@ -84,23 +84,26 @@ mod tests {
             writer.write_all(b"\nthe \x1b[31mend\n").unwrap();
         });
         writing.await.unwrap();
-        let said = tail.end().await;
-        assert!(said.len() == KEPT && said.ends_with("x\nthe  [31mend\n"), "{said}");
+        let output = tail.finish().await;
+        assert!(
+            output.len() == MAX_TAIL_BYTES && output.ends_with("x\nthe  [31mend\n"),
+            "{output}"
+        );
     }
 
     #[tokio::test]
     async fn an_output_that_is_held_open_is_not_waited_for() {
-        let (tail, mut writer) = Tail::begin().unwrap();
+        let (tail, mut writer) = OutputTail::start().unwrap();
         writer.write_all(b"said").unwrap();
-        assert_eq!(tail.end().await, "said");
+        assert_eq!(tail.finish().await, "said");
         drop(writer);
     }
 
     #[test]
-    fn a_sentence_takes_a_few_short_lines() {
+    fn excerpt_is_limited_to_a_few_short_lines() {
         assert_eq!(last_lines("a\nb\n c \n\nd\n"), "b; c; d");
         let long = last_lines(&"ä".repeat(1000));
-        assert_eq!(long.chars().count(), LETTERS);
+        assert_eq!(long.chars().count(), MAX_EXCERPT_CHARS);
         assert!(long.starts_with('…'));
     }
 }

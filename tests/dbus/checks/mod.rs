@@ -10,11 +10,11 @@ use std::{fs, future, net::TcpListener, os::unix::fs::PermissionsExt, path::Path
 
 use lockkeeper_api::{EXECUTOR_NAME, error::is_unknown_method, executor::ExecutorProxy};
 use lockkeeper_core::workloads::health::HealthReport;
-use lockkeeper_executor::{Context, serve};
+use lockkeeper_executor::{ExecutorContext, serve};
 use lockkeeper_host::trust;
 use lockkeeper_systemd::{
     Systemd,
-    scripts::{self, End, Ended, Order},
+    scripts::{self, ScriptExit, ScriptResult, ScriptSpec},
 };
 use support::bus::Bus;
 use tempfile::TempDir;
@@ -22,11 +22,11 @@ use tokio::time::timeout;
 use zbus::Connection;
 
 /// The timeout for each step of a test.
-const DEADLINE: Duration = Duration::from_secs(30);
-const LONG: Duration = Duration::from_secs(20);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+const GENEROUS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A temporary root directory with a private bus and a fake systemd.
-struct Machine {
+struct TestMachine {
     root: TempDir,
     bus: Bus,
     client: Connection,
@@ -35,10 +35,10 @@ struct Machine {
     _systemd: Connection,
 }
 
-impl Machine {
+impl TestMachine {
     async fn new() -> Self {
         let bus = Bus::start();
-        let systemd = systemd::Systemd::default();
+        let systemd = systemd::FakeSystemd::default();
         let (started, units) = (systemd.started.clone(), systemd.units.clone());
         let served = systemd.serve(bus.connect().await).await;
         let client = bus.connect().await;
@@ -53,47 +53,48 @@ impl Machine {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    fn script(&self, path: &str, text: &str) {
+    fn write_script(&self, path: &str, text: &str) {
         self.write(path, 0o755, &format!("#!/bin/sh\n{text}\n"));
     }
 
-    async fn run(&self, name: &str, input: &[u8], limit: Duration) -> Ended {
-        let program = trust::trusted(self.root.path(), Path::new(name)).unwrap();
+    async fn run_script(&self, name: &str, input: &[u8], time_limit: Duration) -> ScriptResult {
+        let program = trust::trusted_program(self.root.path(), Path::new(name)).unwrap();
         let unit = format!("lockkeeper-check-{}.service", name.replace('/', "-"));
-        let order = Order {
+        let order = ScriptSpec {
             unit: &unit,
             description: name,
             program: &program,
             arguments: &["$one", ""],
             environment: &["EXTRA=more"],
             input,
-            limit,
+            limit: time_limit,
         };
-        timeout(DEADLINE, scripts::run(&self.client, &order)).await.unwrap().unwrap()
+        timeout(STEP_TIMEOUT, scripts::run(&self.client, &order)).await.unwrap().unwrap()
     }
 
     /// Calls the executor's `Verify` method and returns the failures that it reports.
-    async fn failing(&self) -> Vec<String> {
+    async fn verify_failures(&self) -> Vec<String> {
         let connection = self.bus.connect().await;
         let state = tempfile::tempdir().unwrap();
         let systemd = Systemd::new(connection.clone());
-        let context = Context::new(state.path(), systemd, Vec::new(), self.root.path())
+        let context = ExecutorContext::new(state.path(), systemd, Vec::new(), self.root.path())
             .with_program(env!("CARGO_BIN_EXE_lockkeeper-executor").as_ref());
         let user = rustix::process::getuid().as_raw();
         let serving = tokio::spawn(async move {
-            serve::serve(&connection, context, vec![user], LONG, future::pending()).await
+            serve::serve(&connection, context, vec![user], GENEROUS_TIMEOUT, future::pending())
+                .await
         });
         let daemon = zbus::fdo::DBusProxy::new(&self.client).await.unwrap();
-        let named = async {
+        let name_acquired = async {
             while !daemon.name_has_owner(EXECUTOR_NAME.try_into().unwrap()).await.unwrap() {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(DEADLINE, named).await.unwrap();
+        timeout(STEP_TIMEOUT, name_acquired).await.unwrap();
         let executor = ExecutorProxy::new(&self.client).await.unwrap();
-        let said = timeout(DEADLINE, executor.verify("", false)).await.unwrap().unwrap();
+        let response = timeout(STEP_TIMEOUT, executor.verify("", false)).await.unwrap().unwrap();
         serving.abort();
-        let report: HealthReport = said.parse().unwrap();
+        let report: HealthReport = response.parse().unwrap();
         let prefix = format!("{}/", self.root.path().display());
         report.failing.into_iter().map(|text| text.replace(&prefix, "/")).collect()
     }
@@ -101,59 +102,67 @@ impl Machine {
 
 #[tokio::test]
 async fn a_program_gets_its_arguments_its_input_and_a_clean_environment() {
-    let machine = Machine::new().await;
-    machine.script("a", "echo \"$# $1 $EXTRA $HOME $CARGO\"; cat; echo wrong >&2; exit 3");
+    let machine = TestMachine::new().await;
+    machine.write_script("a", "echo \"$# $1 $EXTRA $HOME $CARGO\"; cat; echo wrong >&2; exit 3");
     let long = vec![b'x'; 200_000];
-    let ended = machine.run("a", &long, LONG).await;
-    assert_eq!(ended.end, End::Status(3));
-    assert!(ended.said.ends_with("xxxwrong\n") && ended.said.len() == 8192, "{}", ended.said.len());
-    let ended = machine.run("a", b"read\n", LONG).await;
-    assert_eq!(ended.said, "2 $one more /root \nread\nwrong\n");
-    assert_eq!(machine.run("a", b"", LONG).await.said, "2 $one more /root \nwrong\n");
+    let ended = machine.run_script("a", &long, GENEROUS_TIMEOUT).await;
+    assert_eq!(ended.exit, ScriptExit::Status(3));
+    assert!(
+        ended.output.ends_with("xxxwrong\n") && ended.output.len() == 8192,
+        "{}",
+        ended.output.len()
+    );
+    let ended = machine.run_script("a", b"read\n", GENEROUS_TIMEOUT).await;
+    assert_eq!(ended.output, "2 $one more /root \nread\nwrong\n");
+    assert_eq!(
+        machine.run_script("a", b"", GENEROUS_TIMEOUT).await.output,
+        "2 $one more /root \nwrong\n"
+    );
     assert!(machine.units.lock().unwrap().is_empty(), "the transient unit must be cleaned up");
 }
 
 #[tokio::test]
-async fn every_way_to_end_has_its_word() {
-    let machine = Machine::new().await;
-    machine.script("well", "exit 0");
-    machine.script("killed", "kill -9 $$");
-    machine.script("slow", "echo waiting; sleep 100 & sleep 100");
+async fn success_signal_start_failure_and_timeout_are_distinguished() {
+    let machine = TestMachine::new().await;
+    machine.write_script("well", "exit 0");
+    machine.write_script("killed", "kill -9 $$");
+    machine.write_script("slow", "echo waiting; sleep 100 & sleep 100");
     machine.write("broken", 0o755, "#!/nowhere/interpreter\n");
     for (name, end) in [
-        ("well", End::Well),
-        ("killed", End::Signal(9)),
-        ("broken", End::Unstarted),
-        ("slow", End::Late(Duration::from_millis(300))),
+        ("well", ScriptExit::Success),
+        ("killed", ScriptExit::Signal(9)),
+        ("broken", ScriptExit::ExecFailed),
+        ("slow", ScriptExit::TimedOut(Duration::from_millis(300))),
     ] {
-        let limit = if name == "slow" { Duration::from_millis(300) } else { LONG };
-        let ended = machine.run(name, b"", limit).await;
-        assert_eq!(ended.end, end, "{name}");
+        let limit = if name == "slow" { Duration::from_millis(300) } else { GENEROUS_TIMEOUT };
+        let ended = machine.run_script(name, b"", limit).await;
+        assert_eq!(ended.exit, end, "{name}");
     }
 }
 
 #[tokio::test]
-async fn a_run_that_was_begun_before_is_waited_for_and_not_doubled() {
-    let machine = Machine::new().await;
-    machine.script("a", "mkdir \"${0%/*}/here\" || exit 9; sleep 0.5; rmdir \"${0%/*}/here\"");
-    let first = machine.run("a", b"", LONG);
+async fn new_run_waits_for_an_abandoned_run_of_the_same_script() {
+    let machine = TestMachine::new().await;
+    machine
+        .write_script("a", "mkdir \"${0%/*}/here\" || exit 9; sleep 0.5; rmdir \"${0%/*}/here\"");
+    let first = machine.run_script("a", b"", GENEROUS_TIMEOUT);
     // Abandon the first run while its script is still running.
     let _ = timeout(Duration::from_millis(200), first).await;
-    assert_eq!(machine.run("a", b"", LONG).await.end, End::Well);
+    assert_eq!(machine.run_script("a", b"", GENEROUS_TIMEOUT).await.exit, ScriptExit::Success);
     assert_eq!(machine.started.lock().unwrap().len(), 2);
 }
 
 #[tokio::test]
-async fn each_check_that_fails_is_named_and_only_those() {
-    let machine = Machine::new().await;
-    assert_eq!(machine.failing().await, [] as [&str; 0]);
-    machine.script("etc/lockkeeper/health.d/10-disk.sh", "echo disk is full; exit 3");
-    machine.script("etc/lockkeeper/health.d/20-well", "exit 0");
-    machine.script("etc/lockkeeper/health.d/30-slow", "sleep 100");
+async fn exactly_the_failing_checks_and_probes_are_reported() {
+    let machine = TestMachine::new().await;
+    assert_eq!(machine.verify_failures().await, [] as [&str; 0]);
+    machine.write_script("etc/lockkeeper/health.d/10-disk.sh", "echo disk is full; exit 3");
+    machine.write_script("etc/lockkeeper/health.d/20-well", "exit 0");
+    machine.write_script("etc/lockkeeper/health.d/30-slow", "sleep 100");
     machine.write("etc/lockkeeper/health.d/40-open", 0o777, "#!/bin/sh\n");
-    machine.script("usr/lib/lockkeeper/health.d/50-usr", "exit 1");
-    machine.script("run/lockkeeper/health.d/50-usr", "exit 0");
-    machine.script("usr/local/bin/queue", "[ \"$1\" = --fast ] && exit 0; echo slow; exit 4");
+    machine.write_script("usr/lib/lockkeeper/health.d/50-usr", "exit 1");
+    machine.write_script("run/lockkeeper/health.d/50-usr", "exit 0");
+    machine.write_script("usr/local/bin/queue", "[ \"$1\" = --fast ] && exit 0; echo slow; exit 4");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (good, gone) = {
         let gone = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -172,7 +181,7 @@ async fn each_check_that_fails_is_named_and_only_those() {
         ),
     );
     assert_eq!(
-        machine.failing().await,
+        machine.verify_failures().await,
         [
             "check 10-disk.sh failed with exit status 3: disk is full",
             "check 30-slow took longer than 1 s",
@@ -187,8 +196,8 @@ async fn each_check_that_fails_is_named_and_only_those() {
 }
 
 #[tokio::test]
-async fn the_checks_of_others_are_called_as_they_expect() {
-    let machine = Machine::new().await;
+async fn greenboot_and_health_checker_checks_follow_their_conventions() {
+    let machine = TestMachine::new().await;
     // greenboot checks are run with bash, so they need neither a shebang nor the executable bit.
     machine.write(
         "etc/greenboot/check/required.d/01.sh",
@@ -206,11 +215,11 @@ async fn the_checks_of_others_are_called_as_they_expect() {
         "# DISABLED_HEALTHCHECKS=(\"01.sh\")\nGREENBOOT_MAX_BOOT_ATTEMPTS=3\n\
          DISABLED_HEALTHCHECKS=( \"03.sh\"\n  'other.sh' )\n",
     );
-    machine.script("usr/libexec/health-checker/tmp.sh", "[ \"$*\" = check ] && exit 9");
-    machine.script("usr/lib/health-checker/old.sh", "[ \"$*\" = check ]");
-    let said = machine.failing().await;
+    machine.write_script("usr/libexec/health-checker/tmp.sh", "[ \"$*\" = check ] && exit 9");
+    machine.write_script("usr/lib/health-checker/old.sh", "[ \"$*\" = check ]");
+    let failures = machine.verify_failures().await;
     assert_eq!(
-        said,
+        failures,
         [
             "check /usr/lib/greenboot/check/required.d/02.sh failed with exit status 6",
             "check /etc/greenboot/check/required.d/01.sh failed with exit status 5",
@@ -221,36 +230,36 @@ async fn the_checks_of_others_are_called_as_they_expect() {
         ]
     );
     machine.write("etc/lockkeeper/lockkeeper.toml", 0o644, "verify.foreign_checks = false\n");
-    assert_eq!(machine.failing().await, [] as [&str; 0]);
+    assert_eq!(machine.verify_failures().await, [] as [&str; 0]);
 }
 
 #[tokio::test]
-async fn with_a_broken_configuration_the_probes_are_not_left_out() {
-    let machine = Machine::new().await;
+async fn invalid_configuration_fails_verification_instead_of_skipping_probes() {
+    let machine = TestMachine::new().await;
     machine.write("etc/lockkeeper/lockkeeper.toml", 0o644, "[[probe]]\n");
-    let said = machine.failing().await;
+    let failures = machine.verify_failures().await;
     assert!(
-        matches!(&said[..], [text] if text.starts_with("the probes are not known")),
-        "{said:?}"
+        matches!(&failures[..], [text] if text.starts_with("the probes are not known")),
+        "{failures:?}"
     );
 }
 
 #[tokio::test]
-async fn few_checks_run_at_a_time() {
-    let machine = Machine::new().await;
+async fn concurrent_checks_are_limited() {
+    let machine = TestMachine::new().await;
     for number in 10..22 {
-        machine.script(&format!("etc/lockkeeper/health.d/{number}"), "sleep 0.2");
+        machine.write_script(&format!("etc/lockkeeper/health.d/{number}"), "sleep 0.2");
     }
-    assert_eq!(machine.failing().await, [] as [&str; 0]);
+    assert_eq!(machine.verify_failures().await, [] as [&str; 0]);
     let started = machine.started.lock().unwrap();
     assert_eq!(started.len(), 12);
-    let most = started.iter().map(|(_, running)| *running).max().unwrap();
-    assert!((2..=4).contains(&most), "{most}");
+    let max_concurrent = started.iter().map(|(_, running)| *running).max().unwrap();
+    assert!((2..=4).contains(&max_concurrent), "{max_concurrent}");
 }
 
 #[tokio::test]
-async fn a_probe_whose_ca_file_has_no_certificate_cannot_be_made() {
-    let machine = Machine::new().await;
+async fn probe_fails_if_its_ca_file_has_no_certificate() {
+    let machine = TestMachine::new().await;
     machine.write("etc/ca.pem", 0o644, "not a certificate\n");
     let ca_file = machine.root.path().join("etc/ca.pem");
     let probe = format!(
@@ -259,7 +268,7 @@ async fn a_probe_whose_ca_file_has_no_certificate_cannot_be_made() {
     );
     machine.write("etc/lockkeeper/lockkeeper.toml", 0o644, &probe);
     assert_eq!(
-        machine.failing().await,
+        machine.verify_failures().await,
         ["probe shop cannot be made: /etc/ca.pem has no certificate"]
     );
 }
@@ -271,5 +280,8 @@ async fn a_method_that_an_older_program_lacks_is_recognized() {
     let (name, path) = (Some("org.freedesktop.DBus"), "/org/freedesktop/DBus");
     let call = async |method| client.call_method(name, path, name, method, &()).await.unwrap_err();
     assert!(is_unknown_method(&call("CancelDownloads").await));
-    assert!(!is_unknown_method(&call("GetNameOwner").await), "the method exists; only its argument is missing");
+    assert!(
+        !is_unknown_method(&call("GetNameOwner").await),
+        "the method exists; only its argument is missing"
+    );
 }

@@ -21,7 +21,7 @@ pub enum SystemdError {
 /// A fake systemd manager. A unit's name determines the result of starting it: `good.service`
 /// succeeds, `bad.service` fails, and `slow.service` never finishes.
 #[derive(Default)]
-pub struct Systemd {
+pub struct FakeSystemd {
     subscribed: bool,
     jobs: u32,
     /// The unit names passed to `ResetFailedUnit`.
@@ -30,7 +30,7 @@ pub struct Systemd {
     pub soft_reboots: Option<u32>,
 }
 
-impl Systemd {
+impl FakeSystemd {
     /// Serves the fake on `bus` until the returned connection is dropped.
     pub async fn serve(self, bus: Connection) -> Connection {
         bus.object_server().at("/org/freedesktop/systemd1", self).await.unwrap();
@@ -39,12 +39,12 @@ impl Systemd {
     }
 }
 
-fn job(id: u32) -> OwnedObjectPath {
+fn job_path(id: u32) -> OwnedObjectPath {
     ObjectPath::try_from(format!("/org/freedesktop/systemd1/job/{id}")).unwrap().into()
 }
 
 #[zbus::interface(name = "org.freedesktop.systemd1.Manager")]
-impl Systemd {
+impl FakeSystemd {
     fn subscribe(&mut self) -> Result<(), SystemdError> {
         if std::mem::replace(&mut self.subscribed, true) {
             return Err(SystemdError::AlreadySubscribed("again".to_owned()));
@@ -79,13 +79,14 @@ impl Systemd {
         };
         for _ in 0..500 {
             self.jobs += 1;
-            Self::job_removed(&emitter, self.jobs, job(self.jobs), "other.service", "done").await?;
+            Self::job_removed(&emitter, self.jobs, job_path(self.jobs), "other.service", "done")
+                .await?;
         }
         self.jobs += 1;
         if !result.is_empty() && self.subscribed {
-            Self::job_removed(&emitter, self.jobs, job(self.jobs), name, result).await?;
+            Self::job_removed(&emitter, self.jobs, job_path(self.jobs), name, result).await?;
         }
-        Ok(job(self.jobs))
+        Ok(job_path(self.jobs))
     }
 
     #[zbus(property)]
@@ -114,35 +115,35 @@ pub enum LoginError {
 
 /// The fake logind's response to `RebootWithFlags`.
 #[derive(Clone, Copy)]
-pub enum Answer {
-    Yes,
+pub enum RebootResponse {
+    Accepted,
     AccessDenied,
     InvalidFlags,
     InProgress,
 }
 
 /// A fake of logind's manager object.
-pub struct Login {
+pub struct FakeLogind {
     pub inhibitors: Vec<(String, String, String, String, u32, u32)>,
-    pub answer: Answer,
+    pub response: RebootResponse,
     pub preparing: bool,
     /// Each user's UID, name, and whether lingering is enabled.
     pub users: Vec<(u32, &'static str, bool)>,
     /// How long `ListInhibitors` takes.
     pub delay: Duration,
     /// The reboot requests received, each as method name and argument.
-    pub asked: Arc<Mutex<Vec<String>>>,
+    pub requests: Arc<Mutex<Vec<String>>>,
 }
 
-impl Login {
-    pub fn new(answer: Answer) -> Self {
+impl FakeLogind {
+    pub fn new(response: RebootResponse) -> Self {
         Self {
             inhibitors: Vec::new(),
-            answer,
+            response,
             preparing: false,
             users: Vec::new(),
             delay: Duration::ZERO,
-            asked: Arc::default(),
+            requests: Arc::default(),
         }
     }
 
@@ -158,7 +159,7 @@ impl Login {
 }
 
 #[zbus::interface(name = "org.freedesktop.login1.Manager")]
-impl Login {
+impl FakeLogind {
     async fn list_inhibitors(&self) -> Vec<(String, String, String, String, u32, u32)> {
         tokio::time::sleep(self.delay).await;
         self.inhibitors.clone()
@@ -172,20 +173,20 @@ impl Login {
     }
 
     fn reboot(&self, interactive: bool) {
-        self.asked.lock().unwrap().push(format!("Reboot {interactive}"));
+        self.requests.lock().unwrap().push(format!("Reboot {interactive}"));
     }
 
     fn reboot_with_flags(&self, flags: u64) -> Result<(), BoxError> {
-        self.asked.lock().unwrap().push(format!("RebootWithFlags {flags}"));
-        match self.answer {
-            Answer::Yes => Ok(()),
-            Answer::AccessDenied => {
+        self.requests.lock().unwrap().push(format!("RebootWithFlags {flags}"));
+        match self.response {
+            RebootResponse::Accepted => Ok(()),
+            RebootResponse::AccessDenied => {
                 Err(Box::new(fdo::Error::AccessDenied("Operation inhibited".to_owned())))
             }
-            Answer::InvalidFlags => {
+            RebootResponse::InvalidFlags => {
                 Err(Box::new(fdo::Error::InvalidArgs("Invalid flags parameter".to_owned())))
             }
-            Answer::InProgress => {
+            RebootResponse::InProgress => {
                 Err(Box::new(LoginError::OperationInProgress("already in progress".to_owned())))
             }
         }
@@ -216,9 +217,9 @@ impl User {
 
 /// A fake of machined's manager object. Each entry is a machine's name, the program that registered
 /// it, and its unit.
-pub struct Machines(pub Vec<(&'static str, &'static str, &'static str)>);
+pub struct FakeMachined(pub Vec<(&'static str, &'static str, &'static str)>);
 
-impl Machines {
+impl FakeMachined {
     /// Serves the fake on `bus` until the returned connection is dropped.
     pub async fn serve(self, bus: Connection) -> Connection {
         for (name, _, unit) in &self.0 {
@@ -231,7 +232,7 @@ impl Machines {
 }
 
 #[zbus::interface(name = "org.freedesktop.machine1.Manager")]
-impl Machines {
+impl FakeMachined {
     fn list_machines(&self) -> Vec<(String, String, String, OwnedObjectPath)> {
         let row = |(name, by, _): &(&str, &str, &str)| {
             let class = if *by == "libvirt-qemu" { "vm" } else { "container" };
@@ -261,9 +262,9 @@ impl Machine {
 type BoxError = zbus::BoxDBusError;
 
 /// A fake `NetworkManager` with only the `Metered` property. With `None`, reading it fails.
-pub struct NetworkManager(pub Option<u32>);
+pub struct FakeNetworkManager(pub Option<u32>);
 
-impl NetworkManager {
+impl FakeNetworkManager {
     /// Serves the fake on `bus` until the returned connection is dropped.
     pub async fn serve(self, bus: Connection) -> Connection {
         bus.object_server().at("/org/freedesktop/NetworkManager", self).await.unwrap();
@@ -273,7 +274,7 @@ impl NetworkManager {
 }
 
 #[zbus::interface(name = "org.freedesktop.NetworkManager")]
-impl NetworkManager {
+impl FakeNetworkManager {
     #[zbus(property)]
     fn metered(&self) -> fdo::Result<u32> {
         self.0.ok_or_else(|| fdo::Error::Failed("simulated failure".to_owned()))

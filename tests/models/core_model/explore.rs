@@ -2,13 +2,13 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::fair;
+use super::liveness;
 use crate::{
-    chances::{self, Luck},
-    world::{Action, Setup, Violation, World},
+    next_actions::{self, FaultKinds},
+    world::{Action, Violation, World, WorldConfig},
 };
 
-pub struct Found {
+pub struct SearchResult {
     pub states: usize,
     pub steps: usize,
     /// The first invariant violation, and the shortest sequence of actions that leads to it.
@@ -16,64 +16,71 @@ pub struct Found {
 }
 
 struct Search<'a> {
-    setup: &'a Setup,
+    setup: &'a WorldConfig,
     /// Convergence is checked from about one in this many states.
-    sample: u64,
+    liveness_interval: u64,
     root: World,
     /// Maps each visited world's fingerprint to the predecessor and the action that first reached
     /// it.
     seen: HashMap<u64, Option<(u64, Action)>>,
-    good: fair::Good,
+    converging: liveness::ConvergingStates,
     steps: usize,
 }
 
 /// Explores every world reachable from `root`, and stops at the first violation. Checks convergence
 /// from about one in `liveness_interval` states.
-pub fn explore(setup: &Setup, root: World, luck: Luck, sample: u64) -> Found {
+pub fn explore(
+    setup: &WorldConfig,
+    root: World,
+    faults: FaultKinds,
+    liveness_interval: u64,
+) -> SearchResult {
     let mut search = Search {
         setup,
-        sample,
+        liveness_interval,
         seen: HashMap::from([(root.fingerprint(), None)]),
         root: root.clone(),
-        good: fair::Good::new(),
+        converging: liveness::ConvergingStates::new(),
         steps: 0,
     };
     let mut queue = VecDeque::from([root]);
     let mut violation = None;
     while let Some(world) = queue.pop_front() {
-        if let Err((broken, way)) = search.expand(&world, luck, &mut queue) {
-            violation = Some((broken, way));
+        if let Err((broken, path)) = search.expand(&world, faults, &mut queue) {
+            violation = Some((broken, path));
             break;
         }
     }
-    Found { states: search.seen.len(), steps: search.steps, violation }
+    SearchResult { states: search.seen.len(), steps: search.steps, violation }
 }
 
 impl Search<'_> {
     fn expand(
         &mut self,
         world: &World,
-        luck: Luck,
+        faults: FaultKinds,
         queue: &mut VecDeque<World>,
     ) -> Result<(), (Violation, Vec<String>)> {
         let from = world.fingerprint();
-        if from.is_multiple_of(self.sample) {
-            fair::ends_well(world.clone(), self.setup, &mut self.good)
-                .map_err(|broken| (broken, self.way(from)))?;
+        if from.is_multiple_of(self.liveness_interval) {
+            liveness::check_convergence(world.clone(), self.setup, &mut self.converging)
+                .map_err(|broken| (broken, self.path_to(from)))?;
         }
         let mut next: Vec<(Action, u8)> =
-            chances::ordinary(world).into_iter().map(|action| (action, 0)).collect();
+            next_actions::fault_free_actions(world).into_iter().map(|action| (action, 0)).collect();
         next.extend((0..world.nodes.len()).map(|n| (Action::Deadline(n), 0)));
-        if world.budget > 0 {
-            next.extend(chances::unlucky(world, luck).into_iter().map(|action| (action, 1)));
+        if world.fault_budget > 0 {
+            next.extend(
+                next_actions::fault_actions(world, faults).into_iter().map(|action| (action, 1)),
+            );
         }
         for (action, cost) in next {
             let mut after = world.clone();
-            after.budget -= cost;
-            let happened = after.act(self.setup, action).map_err(|broken| {
-                let mut way = self.way(from);
-                way.push(format!("{action:?}"));
-                (broken, way)
+            after.fault_budget -= cost;
+            let happened = after.try_action(self.setup, action).map_err(|broken| {
+                let mut path = self.path_to(from);
+                path.push(format!("{action:?}"));
+                (broken, path)
             })?;
             if !happened {
                 continue;
@@ -90,19 +97,19 @@ impl Search<'_> {
 
     /// Returns the actions that lead to the world with fingerprint `to`, each with the nodes'
     /// resulting phases.
-    fn way(&self, to: u64) -> Vec<String> {
+    fn path_to(&self, to: u64) -> Vec<String> {
         let mut actions = Vec::new();
-        let mut at = to;
-        while let Some(Some((from, action))) = self.seen.get(&at) {
+        let mut current = to;
+        while let Some(Some((from, action))) = self.seen.get(&current) {
             actions.push(*action);
-            at = *from;
+            current = *from;
         }
         let mut world = self.root.clone();
-        let mut way = Vec::new();
+        let mut path = Vec::new();
         for action in actions.into_iter().rev() {
-            world.act(self.setup, action).unwrap();
-            way.push(format!("{action:?} → {}", world.phases()));
+            world.try_action(self.setup, action).unwrap();
+            path.push(format!("{action:?} → {}", world.describe_phases()));
         }
-        way
+        path
     }
 }

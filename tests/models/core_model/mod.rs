@@ -14,6 +14,6 @@
 )]
 
 mod explore;
-mod fair;
+mod liveness;
 mod mutants;
 mod scopes;

@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 
 /// The index of an agent process. Two processes may share a node id.
-pub type Proc = u8;
+pub type ProcessIndex = u8;
 
 /// A process's entry in the queue of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
-    pub proc: Proc,
-    pub create: i64,
-    pub changed: i64,
+    pub proc: ProcessIndex,
+    pub create_revision: i64,
+    pub mod_revision: i64,
     pub lease: u8,
 }
 
@@ -19,13 +19,13 @@ pub struct Ticket {
 #[allow(clippy::struct_excessive_bools, reason = "the flags mirror independent values in etcd")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Group {
-    pub holders: Vec<Proc>,
+    pub holders: Vec<ProcessIndex>,
     pub max: u32,
     pub halted: bool,
     /// The group's halt has a time limit.
-    pub timed: bool,
+    pub halt_is_timed: bool,
     /// The timed halt has not expired: its key still exists.
-    pub halt_lasts: bool,
+    pub timed_halt_active: bool,
     pub revision: i64,
     pub settling: bool,
     pub tickets: Vec<Ticket>,
@@ -33,7 +33,7 @@ pub struct Group {
 
 /// The complete contents of the modelled etcd.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Store {
+pub struct EtcdModel {
     pub groups: Vec<Group>,
     pub revision: i64,
     /// The ids of the leases that have not expired or been revoked.
@@ -42,48 +42,48 @@ pub struct Store {
 
 /// An etcd transaction, with the revisions that its guards expect. Groups are identified by index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Write {
+pub enum Transaction {
     Join {
-        proc: Proc,
+        proc: ProcessIndex,
         lease: u8,
     },
     Adopt {
-        proc: Proc,
+        proc: ProcessIndex,
         lease: u8,
-        changed: Vec<(usize, i64)>,
+        ticket_revisions: Vec<(usize, i64)>,
     },
-    Enter {
-        proc: Proc,
-        seen: Vec<Seen>,
+    Acquire {
+        proc: ProcessIndex,
+        guards: Vec<AcquireGuard>,
     },
     Leave {
-        proc: Proc,
-        changed: Vec<(usize, i64)>,
+        proc: ProcessIndex,
+        ticket_revisions: Vec<(usize, i64)>,
     },
     /// If `settle` is set, the release starts the groups' settle time.
     Release {
-        proc: Proc,
-        seen: Vec<(usize, i64)>,
+        proc: ProcessIndex,
+        semaphore_revisions: Vec<(usize, i64)>,
         settle: bool,
     },
 }
 
 /// The values that a waiter read from one group, which guard its transaction to acquire a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Seen {
+pub struct AcquireGuard {
     pub group: usize,
-    pub slots: i64,
+    pub semaphore_revision: i64,
     /// The revision at which the waiter's own ticket was created.
-    pub create: i64,
+    pub ticket_create_revision: i64,
     /// The semaphore contained a halt, which the waiter considered expired.
     pub halted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Landed {
-    Done,
-    Refused,
-    LeaseGone,
+pub enum TransactionResult {
+    Committed,
+    GuardFailed,
+    LeaseExpired,
 }
 
 /// Deliberate bugs in the protocol. The search must detect each of them.
@@ -106,39 +106,39 @@ pub enum Mutant {
     /// Slots are acquired one group at a time instead of atomically.
     GroupByGroup,
     /// Every waiter tries to acquire a slot, not only the head of the queue.
-    AnybodyTries,
+    IgnoresQueueOrder,
     /// A waiter keeps its slots in some groups while it waits for the others.
-    KeepsAPart,
+    KeepsPartialSlots,
     /// A release removes the node id's holder entry, even if another installation created it.
-    ReleasesAnybody,
+    ReleaseIgnoresNonce,
 }
 
 /// The parameters of one search, which are the same in all of its worlds.
-pub struct Cast {
+pub struct ModelConfig {
     /// Node id and groups of each process.
     pub procs: Vec<(u8, Vec<usize>)>,
     /// A watch may report a change of one key before that of another. If false, waiters see all
     /// changes at once.
-    pub hears_by_half: bool,
+    pub reorder_watch_events: bool,
     pub mutant: Mutant,
 }
 
-impl Cast {
-    pub fn node(&self, proc: Proc) -> u8 {
+impl ModelConfig {
+    pub fn node_id(&self, proc: ProcessIndex) -> u8 {
         self.procs[usize::from(proc)].0
     }
 
     /// Returns the position of `group` in the list of groups of `proc`.
-    pub fn place(&self, proc: Proc, group: usize) -> usize {
+    pub fn group_position(&self, proc: ProcessIndex, group: usize) -> usize {
         self.groups(proc).iter().position(|own| *own == group).unwrap()
     }
 
-    pub fn groups(&self, proc: Proc) -> &[usize] {
+    pub fn groups(&self, proc: ProcessIndex) -> &[usize] {
         &self.procs[usize::from(proc)].1
     }
 }
 
-impl Store {
+impl EtcdModel {
     pub fn new(groups: usize) -> Self {
         let group = Group { max: 1, ..Group::default() };
         Self { groups: vec![group; groups], revision: 0, leases: BTreeSet::new() }
@@ -146,7 +146,7 @@ impl Store {
 
     /// Grants a lease with the smallest free id. Ids in `used` are skipped, because a process or a
     /// delayed write still refers to them.
-    pub fn grant(&mut self, used: &BTreeSet<u8>) -> u8 {
+    pub fn grant_lease(&mut self, used: &BTreeSet<u8>) -> u8 {
         let free = |id: &u8| !self.leases.contains(id) && !used.contains(id);
         let lease = (1..=u8::MAX).find(free).expect("the model never needs more than 255 leases");
         self.leases.insert(lease);
@@ -154,7 +154,7 @@ impl Store {
     }
 
     /// Ends a lease and deletes the tickets that are attached to it.
-    pub fn end(&mut self, lease: u8) {
+    pub fn end_lease(&mut self, lease: u8) {
         self.leases.remove(&lease);
         for group in &mut self.groups {
             group.tickets.retain(|ticket| ticket.lease != lease);
@@ -162,95 +162,114 @@ impl Store {
     }
 
     /// Returns the group's ticket that is stored under the node id of `proc`.
-    pub fn ticket(&self, cast: &Cast, group: usize, proc: Proc) -> Option<&Ticket> {
-        let same = |ticket: &&Ticket| cast.node(ticket.proc) == cast.node(proc);
+    pub fn ticket(
+        &self,
+        config: &ModelConfig,
+        group: usize,
+        proc: ProcessIndex,
+    ) -> Option<&Ticket> {
+        let same = |ticket: &&Ticket| config.node_id(ticket.proc) == config.node_id(proc);
         self.groups[group].tickets.iter().find(same)
     }
 
-    fn own(&self, cast: &Cast, group: usize, proc: Proc, changed: i64) -> bool {
-        self.ticket(cast, group, proc).is_some_and(|t| t.changed == changed)
+    fn is_ticket_unchanged(
+        &self,
+        config: &ModelConfig,
+        group: usize,
+        proc: ProcessIndex,
+        mod_revision: i64,
+    ) -> bool {
+        self.ticket(config, group, proc).is_some_and(|t| t.mod_revision == mod_revision)
     }
 
     /// Evaluates a transaction's guards, and commits it if they hold.
-    pub fn land(&mut self, cast: &Cast, write: &Write) -> Landed {
-        let mutant = cast.mutant;
-        let good = match write {
-            Write::Join { proc, .. } => {
-                cast.groups(*proc).iter().all(|g| self.ticket(cast, *g, *proc).is_none())
+    pub fn execute(&mut self, config: &ModelConfig, write: &Transaction) -> TransactionResult {
+        let mutant = config.mutant;
+        let guards_hold = match write {
+            Transaction::Join { proc, .. } => {
+                config.groups(*proc).iter().all(|g| self.ticket(config, *g, *proc).is_none())
             }
-            Write::Adopt { proc, changed, .. } | Write::Leave { proc, changed } => {
-                changed.iter().all(|(g, rev)| self.own(cast, *g, *proc, *rev))
+            Transaction::Adopt { proc, ticket_revisions: changed, .. }
+            | Transaction::Leave { proc, ticket_revisions: changed } => {
+                changed.iter().all(|(g, rev)| self.is_ticket_unchanged(config, *g, *proc, *rev))
             }
-            Write::Enter { proc, seen } => seen.iter().all(|seen| {
+            Transaction::Acquire { proc, guards: seen } => seen.iter().all(|seen| {
                 let group = &self.groups[seen.group];
-                let ticket = self.ticket(cast, seen.group, *proc);
+                let ticket = self.ticket(config, seen.group, *proc);
                 let no_settle = [Mutant::IgnoresSettle, Mutant::NoSettleGuard].contains(&mutant);
-                (group.revision == seen.slots || mutant == Mutant::NoSlotsGuard)
+                (group.revision == seen.semaphore_revision || mutant == Mutant::NoSlotsGuard)
                     && (!group.settling || no_settle)
-                    && (!(seen.halted && group.halt_lasts) || mutant == Mutant::NoHaltGuard)
-                    && (ticket.is_some_and(|t| t.create == seen.create)
+                    && (!(seen.halted && group.timed_halt_active) || mutant == Mutant::NoHaltGuard)
+                    && (ticket.is_some_and(|t| t.create_revision == seen.ticket_create_revision)
                         || mutant == Mutant::NoTicketGuard)
             }),
-            Write::Release { seen, .. } => {
+            Transaction::Release { semaphore_revisions: seen, .. } => {
                 seen.iter().all(|(g, slots)| self.groups[*g].revision == *slots)
             }
         };
-        if !good {
-            return Landed::Refused;
+        if !guards_hold {
+            return TransactionResult::GuardFailed;
         }
-        if let Write::Join { lease, .. } | Write::Adopt { lease, .. } = write
+        if let Transaction::Join { lease, .. } | Transaction::Adopt { lease, .. } = write
             && !self.leases.contains(lease)
         {
-            return Landed::LeaseGone;
+            return TransactionResult::LeaseExpired;
         }
         self.revision += 1;
-        self.apply(cast, write);
-        Landed::Done
+        self.apply(config, write);
+        TransactionResult::Committed
     }
 
-    fn apply(&mut self, cast: &Cast, write: &Write) {
-        let now = self.revision;
+    fn apply(&mut self, config: &ModelConfig, write: &Transaction) {
+        let revision = self.revision;
         match write {
-            Write::Join { proc, lease } => {
-                for g in cast.groups(*proc) {
-                    let ticket = Ticket { proc: *proc, create: now, changed: now, lease: *lease };
+            Transaction::Join { proc, lease } => {
+                for g in config.groups(*proc) {
+                    let ticket = Ticket {
+                        proc: *proc,
+                        create_revision: revision,
+                        mod_revision: revision,
+                        lease: *lease,
+                    };
                     self.groups[*g].tickets.push(ticket);
                 }
             }
-            Write::Adopt { proc, lease, changed } => {
+            Transaction::Adopt { proc, lease, ticket_revisions: changed } => {
                 for (g, _) in changed {
-                    let node = cast.node(*proc);
+                    let node = config.node_id(*proc);
                     for t in &mut self.groups[*g].tickets {
-                        if cast.node(t.proc) == node {
-                            (t.proc, t.changed, t.lease) = (*proc, now, *lease);
+                        if config.node_id(t.proc) == node {
+                            (t.proc, t.mod_revision, t.lease) = (*proc, revision, *lease);
                         }
                     }
                 }
             }
-            Write::Enter { proc, seen } => {
-                for Seen { group, .. } in seen {
+            Transaction::Acquire { proc, guards: seen } => {
+                for AcquireGuard { group, .. } in seen {
                     let group = &mut self.groups[*group];
-                    group.tickets.retain(|t| cast.node(t.proc) != cast.node(*proc));
+                    group.tickets.retain(|t| config.node_id(t.proc) != config.node_id(*proc));
                     if !group.holders.contains(proc) {
                         group.holders.push(*proc);
                         group.holders.sort_unstable();
                     }
-                    group.revision = now;
+                    group.revision = revision;
                 }
             }
-            Write::Leave { proc, changed } => {
+            Transaction::Leave { proc, ticket_revisions: changed } => {
                 for (g, _) in changed {
-                    self.groups[*g].tickets.retain(|t| cast.node(t.proc) != cast.node(*proc));
+                    self.groups[*g]
+                        .tickets
+                        .retain(|t| config.node_id(t.proc) != config.node_id(*proc));
                 }
             }
-            Write::Release { proc, seen, settle } => {
-                let anybody = cast.mutant == Mutant::ReleasesAnybody;
+            Transaction::Release { proc, semaphore_revisions: seen, settle } => {
+                let ignore_nonce = config.mutant == Mutant::ReleaseIgnoresNonce;
                 for (g, _) in seen {
                     let group = &mut self.groups[*g];
-                    group
-                        .holders
-                        .retain(|h| h != proc && !(anybody && cast.node(*h) == cast.node(*proc)));
-                    group.revision = now;
+                    group.holders.retain(|h| {
+                        h != proc && !(ignore_nonce && config.node_id(*h) == config.node_id(*proc))
+                    });
+                    group.revision = revision;
                     group.settling |= *settle;
                 }
             }

@@ -6,28 +6,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::lock::{
     semaphore::Holder,
-    turn::{Awaited, GroupLook, Look, Step, Waiting},
+    turn::{GroupSnapshot, QueueSnapshot, WaiterAction, WaiterParams, WatchTarget},
 };
 use support::trace;
 
 use super::{
-    real,
-    store::{Cast, Group, Landed, Mutant, Proc, Seen, Store, Write},
+    convert,
+    store::{
+        AcquireGuard, EtcdModel, Group, ModelConfig, Mutant, ProcessIndex, Transaction,
+        TransactionResult,
+    },
 };
 
 /// The position of a process in the lock protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum At {
+pub enum WaiterState {
     /// The process does not want a slot yet.
-    Out,
+    Idle,
     /// The process is about to read a snapshot of its groups.
-    Fresh,
+    NeedsSnapshot,
     /// The process has read this snapshot and is about to act on it.
-    Looked(Vec<Group>),
+    HasSnapshot(Vec<Group>),
     /// The process waits until one of the watched keys differs from this snapshot.
-    Waits(Vec<Group>, Vec<Awaited>),
+    Watching(Vec<Group>, Vec<WatchTarget>),
     /// The process believes that it holds a slot in each of its groups.
-    Holds,
+    Holding,
     /// The process is withdrawing its tickets, as after a cancelled attempt to acquire a slot.
     Leaving,
     /// The process has left the queue or released its slots.
@@ -39,40 +42,40 @@ pub enum At {
 /// The local state of one agent process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter {
-    pub at: At,
+    pub state: WaiterState,
     pub lease: Option<u8>,
     /// A transaction to join the queue got no response and may still be committed.
-    in_doubt: bool,
+    join_unconfirmed: bool,
     /// An admin took a slot away from this process.
-    robbed: bool,
+    force_unlocked: bool,
     /// The process has sent a release, but may not have received the response.
-    released: bool,
+    release_sent: bool,
 }
 
 /// One state of the model: etcd, all processes, and the transactions in transit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
-    pub store: Store,
+    pub store: EtcdModel,
     pub procs: Vec<Waiter>,
     /// Transactions whose callers timed out, and which may still reach etcd.
-    pub flying: Vec<Write>,
+    pub delayed_writes: Vec<Transaction>,
     /// The number of faults that may still be injected.
-    pub mishaps: u8,
+    pub fault_budget: u8,
 }
 
 /// How the network treats a transaction and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    Answered,
+pub enum Delivery {
+    Normal,
     /// etcd executes the transaction, but the response is lost.
-    Lost,
+    ResponseLost,
     /// The transaction reaches etcd later, or never.
-    Late,
+    Delayed,
 }
 
 /// The key of a group whose change a watch reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum WatchedKey {
     Slots,
     Settle,
     Halt,
@@ -81,354 +84,421 @@ pub enum Heard {
 /// One transition of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    Start(Proc),
-    Look(Proc),
+    Start(ProcessIndex),
+    ReadSnapshot(ProcessIndex),
     /// The process's watch reports a change of one key in the given group.
-    Hears(Proc, Heard, usize),
-    Act(Proc, Fate),
-    Arrives(usize),
+    WatchEvent(ProcessIndex, WatchedKey, usize),
+    Proceed(ProcessIndex, Delivery),
+    DelayedWriteArrives(usize),
     /// The process crashes and restarts, and then acquires again (true) or leaves the queue
     /// (false).
-    Dies(Proc, bool),
-    LeaseEnds(u8),
-    Settled(usize),
-    Halts(usize),
+    Crash(ProcessIndex, bool),
+    LeaseExpires(u8),
+    SettleTimeEnds(usize),
+    Halt(usize),
     /// An admin halts the group for a limited time.
-    HaltsFor(usize),
-    HaltEnds(usize),
-    Resumes(usize),
-    Unlocks(Proc, usize),
-    RaisesMax(usize),
+    TimedHalt(usize),
+    TimedHaltExpires(usize),
+    Resume(usize),
+    ForceUnlock(ProcessIndex, usize),
+    RaiseMax(usize),
 }
 
 impl World {
-    pub fn new(cast: &Cast, groups: usize, mishaps: u8) -> Self {
-        let out =
-            Waiter { at: At::Out, lease: None, in_doubt: false, robbed: false, released: false };
-        let procs = vec![out; cast.procs.len()];
-        Self { store: Store::new(groups), procs, flying: Vec::new(), mishaps }
+    pub fn new(config: &ModelConfig, groups: usize, fault_budget: u8) -> Self {
+        let idle = Waiter {
+            state: WaiterState::Idle,
+            lease: None,
+            join_unconfirmed: false,
+            force_unlocked: false,
+            release_sent: false,
+        };
+        let procs = vec![idle; config.procs.len()];
+        Self { store: EtcdModel::new(groups), procs, delayed_writes: Vec::new(), fault_budget }
     }
 
     /// Returns all possible actions. Fault-free actions come first, followed by faults if the
     /// budget allows any.
-    pub fn actions(&self, cast: &Cast) -> Vec<Action> {
-        let mut fair: Vec<Action> = (0..self.flying.len()).map(Action::Arrives).collect();
-        let mut bad = Vec::new();
+    pub fn possible_actions(&self, config: &ModelConfig) -> Vec<Action> {
+        let mut actions: Vec<Action> =
+            (0..self.delayed_writes.len()).map(Action::DelayedWriteArrives).collect();
+        let mut faults = Vec::new();
         for (index, waiter) in self.procs.iter().enumerate() {
-            let proc = Proc::try_from(index).unwrap();
-            match &waiter.at {
-                At::Out => fair.push(Action::Start(proc)),
-                At::Fresh => fair.push(Action::Look(proc)),
-                At::Waits(seen, on) if self.gone(cast, proc, seen, on) => {
-                    fair.push(Action::Look(proc));
+            let proc = ProcessIndex::try_from(index).unwrap();
+            match &waiter.state {
+                WaiterState::Idle => actions.push(Action::Start(proc)),
+                WaiterState::NeedsSnapshot => actions.push(Action::ReadSnapshot(proc)),
+                WaiterState::Watching(seen, on)
+                    if self.is_watched_ticket_gone(config, proc, seen, on) =>
+                {
+                    actions.push(Action::ReadSnapshot(proc));
                 }
-                At::Waits(seen, on) => {
-                    let news = self.news(cast, proc, seen, on);
-                    if cast.hears_by_half {
-                        fair.extend(news.map(|(what, g)| Action::Hears(proc, what, g)));
+                WaiterState::Watching(seen, on) => {
+                    let events = self.pending_watch_events(config, proc, seen, on);
+                    if config.reorder_watch_events {
+                        actions.extend(events.map(|(key, g)| Action::WatchEvent(proc, key, g)));
                     } else {
-                        fair.extend(news.take(1).map(|_| Action::Look(proc)));
+                        actions.extend(events.take(1).map(|_| Action::ReadSnapshot(proc)));
                     }
                 }
-                At::Looked(_) | At::Holds | At::Leaving => {
-                    fair.push(Action::Act(proc, Fate::Answered));
-                    bad.extend([Fate::Lost, Fate::Late].map(|fate| Action::Act(proc, fate)));
+                WaiterState::HasSnapshot(_) | WaiterState::Holding | WaiterState::Leaving => {
+                    actions.push(Action::Proceed(proc, Delivery::Normal));
+                    faults.extend(
+                        [Delivery::ResponseLost, Delivery::Delayed]
+                            .map(|delivery| Action::Proceed(proc, delivery)),
+                    );
                 }
-                At::Done | At::Refused => {}
+                WaiterState::Done | WaiterState::Refused => {}
             }
-            match &waiter.at {
-                At::Fresh | At::Looked(_) | At::Waits(..) => {
-                    bad.extend([true, false].map(|acquires| Action::Dies(proc, acquires)));
+            match &waiter.state {
+                WaiterState::NeedsSnapshot
+                | WaiterState::HasSnapshot(_)
+                | WaiterState::Watching(..) => {
+                    faults.extend([true, false].map(|acquires| Action::Crash(proc, acquires)));
                 }
                 // The agent's phase is saved on disk, so a crash in these states changes nothing.
-                At::Holds | At::Leaving | At::Out | At::Done | At::Refused => {}
+                WaiterState::Holding
+                | WaiterState::Leaving
+                | WaiterState::Idle
+                | WaiterState::Done
+                | WaiterState::Refused => {}
             }
-            for g in cast.groups(proc).iter().filter(|g| self.holds(**g, proc)) {
-                bad.push(Action::Unlocks(proc, *g));
+            for g in config.groups(proc).iter().filter(|g| self.holds_slot(**g, proc)) {
+                faults.push(Action::ForceUnlock(proc, *g));
             }
         }
         let owned: BTreeSet<u8> = self.procs.iter().filter_map(|w| w.lease).collect();
         for lease in &self.store.leases {
-            let action = Action::LeaseEnds(*lease);
-            if owned.contains(lease) { bad.push(action) } else { fair.push(action) }
+            let action = Action::LeaseExpires(*lease);
+            if owned.contains(lease) { faults.push(action) } else { actions.push(action) }
         }
         for (g, group) in self.store.groups.iter().enumerate() {
             if group.settling {
-                fair.push(Action::Settled(g));
+                actions.push(Action::SettleTimeEnds(g));
             }
-            if group.halt_lasts {
-                fair.push(Action::HaltEnds(g));
+            if group.timed_halt_active {
+                actions.push(Action::TimedHaltExpires(g));
             } else if group.halted {
-                fair.push(Action::Resumes(g));
+                actions.push(Action::Resume(g));
             } else {
-                bad.extend([Action::Halts(g), Action::HaltsFor(g)]);
+                faults.extend([Action::Halt(g), Action::TimedHalt(g)]);
             }
             if group.max == 1 {
-                bad.push(Action::RaisesMax(g));
+                faults.push(Action::RaiseMax(g));
             }
         }
-        if self.mishaps > 0 {
-            fair.extend(bad);
+        if self.fault_budget > 0 {
+            actions.extend(faults);
         }
-        fair
+        actions
     }
 
     /// Returns the first action that can happen without a fault, if there is one.
-    pub fn fair(&self, cast: &Cast) -> Option<Action> {
-        Self { mishaps: 0, ..self.clone() }.actions(cast).first().copied()
+    pub fn next_fault_free_action(&self, config: &ModelConfig) -> Option<Action> {
+        Self { fault_budget: 0, ..self.clone() }.possible_actions(config).first().copied()
     }
 
     /// Returns whether every process has released its slots, left the queue or been refused.
-    pub fn at_rest(&self) -> bool {
-        self.procs.iter().all(|w| matches!(w.at, At::Done | At::Refused))
+    pub fn all_finished(&self) -> bool {
+        self.procs.iter().all(|w| matches!(w.state, WaiterState::Done | WaiterState::Refused))
     }
 
-    fn holds(&self, group: usize, proc: Proc) -> bool {
+    fn holds_slot(&self, group: usize, proc: ProcessIndex) -> bool {
         self.store.groups[group].holders.contains(&proc)
     }
 
     /// Returns whether a ticket that `proc` watches was deleted or replaced, which makes the
     /// process read a new snapshot.
-    fn gone(&self, cast: &Cast, proc: Proc, seen: &[Group], on: &[Awaited]) -> bool {
-        on.iter().any(|awaited| {
-            let Awaited::Ticket(name, node) = awaited else { return false };
-            let g = index(name);
-            let of = |group: &Group| {
+    fn is_watched_ticket_gone(
+        &self,
+        config: &ModelConfig,
+        proc: ProcessIndex,
+        seen: &[Group],
+        watched: &[WatchTarget],
+    ) -> bool {
+        watched.iter().any(|awaited| {
+            let WatchTarget::Ticket(name, node) = awaited else { return false };
+            let g = group_index(name);
+            let ticket_revision = |group: &Group| {
                 let mut tickets = group.tickets.iter();
-                tickets.find(|t| cast.node(t.proc).to_string() == *node).map(|t| t.create)
+                tickets
+                    .find(|t| config.node_id(t.proc).to_string() == *node)
+                    .map(|t| t.create_revision)
             };
-            of(&self.store.groups[g]) != of(&seen[cast.place(proc, g)])
+            ticket_revision(&self.store.groups[g])
+                != ticket_revision(&seen[config.group_position(proc, g)])
         })
     }
 
     /// Returns the changes of watched keys that `proc` has not been notified of yet. Changes of one
     /// key are reported in order, but different keys may be reported in any order.
-    fn news<'a>(
+    fn pending_watch_events<'a>(
         &'a self,
-        cast: &'a Cast,
-        proc: Proc,
+        config: &'a ModelConfig,
+        proc: ProcessIndex,
         seen: &'a [Group],
-        on: &'a [Awaited],
-    ) -> impl Iterator<Item = (Heard, usize)> + 'a {
-        on.iter().filter_map(move |awaited| {
-            let (what, name) = match awaited {
-                Awaited::Slots(name) => (Heard::Slots, name),
-                Awaited::Settle(name) => (Heard::Settle, name),
-                Awaited::Halt(name) => (Heard::Halt, name),
-                Awaited::Ticket(..) => return None,
+        watched: &'a [WatchTarget],
+    ) -> impl Iterator<Item = (WatchedKey, usize)> + 'a {
+        watched.iter().filter_map(move |awaited| {
+            let (key, name) = match awaited {
+                WatchTarget::Slots(name) => (WatchedKey::Slots, name),
+                WatchTarget::Settle(name) => (WatchedKey::Settle, name),
+                WatchTarget::Halt(name) => (WatchedKey::Halt, name),
+                WatchTarget::Ticket(..) => return None,
             };
-            let g = index(name);
-            let (is, was) = (&self.store.groups[g], &seen[cast.place(proc, g)]);
-            let new = match what {
-                Heard::Slots => is.revision != was.revision,
-                Heard::Settle => is.settling != was.settling,
-                Heard::Halt => is.halt_lasts != was.halt_lasts,
+            let g = group_index(name);
+            let (current, known) = (&self.store.groups[g], &seen[config.group_position(proc, g)]);
+            let new = match key {
+                WatchedKey::Slots => current.revision != known.revision,
+                WatchedKey::Settle => current.settling != known.settling,
+                WatchedKey::Halt => current.timed_halt_active != known.timed_halt_active,
             };
-            new.then_some((what, g))
+            new.then_some((key, g))
         })
     }
 
-    fn hears(&mut self, cast: &Cast, p: Proc, what: Heard, g: usize) {
-        let At::Waits(seen, _) = &self.procs[usize::from(p)].at else { return };
+    fn deliver_watch_event(
+        &mut self,
+        config: &ModelConfig,
+        p: ProcessIndex,
+        key: WatchedKey,
+        g: usize,
+    ) {
+        let WaiterState::Watching(seen, _) = &self.procs[usize::from(p)].state else { return };
         let mut seen = seen.clone();
-        let (is, known) = (&self.store.groups[g], &mut seen[cast.place(p, g)]);
-        match what {
-            Heard::Slots => {
-                known.holders.clone_from(&is.holders);
-                (known.max, known.revision) = (is.max, is.revision);
-                (known.halted, known.timed) = (is.halted, is.timed);
+        let (current, known) = (&self.store.groups[g], &mut seen[config.group_position(p, g)]);
+        match key {
+            WatchedKey::Slots => {
+                known.holders.clone_from(&current.holders);
+                (known.max, known.revision) = (current.max, current.revision);
+                (known.halted, known.halt_is_timed) = (current.halted, current.halt_is_timed);
             }
-            Heard::Settle => known.settling = is.settling,
-            Heard::Halt => known.halt_lasts = is.halt_lasts,
+            WatchedKey::Settle => known.settling = current.settling,
+            WatchedKey::Halt => known.timed_halt_active = current.timed_halt_active,
         }
         // If the process's own delayed write has made it a holder, it reads a new snapshot.
-        let own = known.holders.contains(&p);
-        self.at(p, if own { At::Fresh } else { At::Looked(seen) });
+        let is_holder = known.holders.contains(&p);
+        self.set_state(
+            p,
+            if is_holder { WaiterState::NeedsSnapshot } else { WaiterState::HasSnapshot(seen) },
+        );
     }
 
     /// Performs one action. Returns an error that describes the violated invariant, if there is
     /// one.
-    pub fn take(&mut self, cast: &Cast, action: Action) -> Result<(), String> {
-        if self.is_mishap(action) {
-            self.mishaps -= 1;
+    pub fn apply_action(&mut self, config: &ModelConfig, action: Action) -> Result<(), String> {
+        if self.is_fault(action) {
+            self.fault_budget -= 1;
         }
         match action {
-            Action::Start(p) => self.at(p, At::Fresh),
-            Action::Look(p) => {
-                let groups = cast.groups(p).iter();
+            Action::Start(p) => self.set_state(p, WaiterState::NeedsSnapshot),
+            Action::ReadSnapshot(p) => {
+                let groups = config.groups(p).iter();
                 let seen = groups.map(|g| self.store.groups[*g].clone()).collect();
-                self.at(p, At::Looked(seen));
+                self.set_state(p, WaiterState::HasSnapshot(seen));
             }
-            Action::Hears(p, what, g) => self.hears(cast, p, what, g),
-            Action::Act(p, fate) => self.act(cast, p, fate)?,
-            Action::Arrives(index) => {
-                let write = self.flying.remove(index);
-                self.land(cast, &write)?;
+            Action::WatchEvent(p, key, g) => self.deliver_watch_event(config, p, key, g),
+            Action::Proceed(p, delivery) => self.proceed(config, p, delivery)?,
+            Action::DelayedWriteArrives(index) => {
+                let write = self.delayed_writes.remove(index);
+                self.execute_and_check(config, &write)?;
             }
-            Action::Dies(p, acquires) => {
-                self.at(p, At::Leaving);
+            Action::Crash(p, acquires) => {
+                self.set_state(p, WaiterState::Leaving);
                 if acquires {
-                    self.at(p, At::Fresh);
+                    self.set_state(p, WaiterState::NeedsSnapshot);
                 }
             }
-            Action::LeaseEnds(lease) => {
-                self.store.end(lease);
+            Action::LeaseExpires(lease) => {
+                self.store.end_lease(lease);
                 for waiter in self.procs.iter_mut().filter(|w| w.lease == Some(lease)) {
                     waiter.lease = None;
-                    if matches!(waiter.at, At::Waits(..)) {
-                        waiter.at = At::Fresh;
+                    if matches!(waiter.state, WaiterState::Watching(..)) {
+                        waiter.state = WaiterState::NeedsSnapshot;
                     }
                 }
             }
-            Action::Settled(g) => {
+            Action::SettleTimeEnds(g) => {
                 self.store.groups[g].settling = false;
             }
-            Action::HaltEnds(g) => self.store.groups[g].halt_lasts = false,
-            Action::Halts(g) | Action::HaltsFor(g) | Action::Resumes(g) | Action::RaisesMax(g) => {
+            Action::TimedHaltExpires(g) => self.store.groups[g].timed_halt_active = false,
+            Action::Halt(g) | Action::TimedHalt(g) | Action::Resume(g) | Action::RaiseMax(g) => {
                 self.store.revision += 1;
                 let group = &mut self.store.groups[g];
                 group.revision = self.store.revision;
-                let timed = matches!(action, Action::HaltsFor(_));
+                let timed = matches!(action, Action::TimedHalt(_));
                 match action {
-                    Action::RaisesMax(_) => group.max = 2,
-                    Action::Resumes(_) => (group.halted, group.timed) = (false, false),
-                    _ => (group.halted, group.timed, group.halt_lasts) = (true, timed, timed),
+                    Action::RaiseMax(_) => group.max = 2,
+                    Action::Resume(_) => (group.halted, group.halt_is_timed) = (false, false),
+                    _ => {
+                        (group.halted, group.halt_is_timed, group.timed_halt_active) =
+                            (true, timed, timed)
+                    }
                 }
             }
-            Action::Unlocks(p, g) => {
+            Action::ForceUnlock(p, g) => {
                 self.store.revision += 1;
                 let group = &mut self.store.groups[g];
                 group.revision = self.store.revision;
                 group.holders.retain(|holder| *holder != p);
-                self.procs[usize::from(p)].robbed = true;
+                self.procs[usize::from(p)].force_unlocked = true;
             }
         }
-        self.promises(cast)
+        self.check_invariants(config)
     }
 
-    fn is_mishap(&self, action: Action) -> bool {
+    fn is_fault(&self, action: Action) -> bool {
         match action {
-            Action::Act(_, fate) => fate != Fate::Answered,
-            Action::Dies(..)
-            | Action::Halts(_)
-            | Action::HaltsFor(_)
-            | Action::Unlocks(..)
-            | Action::RaisesMax(_) => true,
-            Action::LeaseEnds(lease) => self.procs.iter().any(|w| w.lease == Some(lease)),
+            Action::Proceed(_, delivery) => delivery != Delivery::Normal,
+            Action::Crash(..)
+            | Action::Halt(_)
+            | Action::TimedHalt(_)
+            | Action::ForceUnlock(..)
+            | Action::RaiseMax(_) => true,
+            Action::LeaseExpires(lease) => self.procs.iter().any(|w| w.lease == Some(lease)),
             Action::Start(_)
-            | Action::Look(_)
-            | Action::Arrives(_)
-            | Action::Hears(..)
-            | Action::Settled(_)
-            | Action::HaltEnds(_)
-            | Action::Resumes(_) => false,
+            | Action::ReadSnapshot(_)
+            | Action::DelayedWriteArrives(_)
+            | Action::WatchEvent(..)
+            | Action::SettleTimeEnds(_)
+            | Action::TimedHaltExpires(_)
+            | Action::Resume(_) => false,
         }
     }
 
-    fn at(&mut self, proc: Proc, at: At) {
+    fn set_state(&mut self, proc: ProcessIndex, state: WaiterState) {
         let waiter = &mut self.procs[usize::from(proc)];
-        if !matches!(at, At::Fresh | At::Looked(_) | At::Waits(..)) {
+        if !matches!(
+            state,
+            WaiterState::NeedsSnapshot | WaiterState::HasSnapshot(_) | WaiterState::Watching(..)
+        ) {
             // The process stops renewing its lease.
-            (waiter.lease, waiter.in_doubt) = (None, false);
+            (waiter.lease, waiter.join_unconfirmed) = (None, false);
         }
-        waiter.at = at;
+        waiter.state = state;
     }
 
-    fn act(&mut self, cast: &Cast, p: Proc, fate: Fate) -> Result<(), String> {
+    fn proceed(
+        &mut self,
+        config: &ModelConfig,
+        p: ProcessIndex,
+        delivery: Delivery,
+    ) -> Result<(), String> {
         let waiter = self.procs[usize::from(p)].clone();
-        match &waiter.at {
-            At::Looked(seen) => self.step(cast, p, &waiter, seen, fate),
-            At::Holds => {
-                let done = self.release(cast, p, fate, true)? || cast.mutant == Mutant::NoReadBack;
-                self.at(p, if done { At::Done } else { At::Holds });
+        match &waiter.state {
+            WaiterState::HasSnapshot(seen) => {
+                self.act_on_snapshot(config, p, &waiter, seen, delivery)
+            }
+            WaiterState::Holding => {
+                let done =
+                    self.release(config, p, delivery, true)? || config.mutant == Mutant::NoReadBack;
+                self.set_state(p, if done { WaiterState::Done } else { WaiterState::Holding });
                 Ok(())
             }
-            At::Leaving => self.leave(cast, p, fate),
+            WaiterState::Leaving => self.leave_queue(config, p, delivery),
             _ => Ok(()),
         }
     }
 
     /// Acts on a snapshot in the same way as `lock/etcd/wait.rs`.
-    fn step(
+    fn act_on_snapshot(
         &mut self,
-        cast: &Cast,
-        p: Proc,
+        config: &ModelConfig,
+        p: ProcessIndex,
         waiter: &Waiter,
         seen: &[Group],
-        fate: Fate,
+        delivery: Delivery,
     ) -> Result<(), String> {
-        let claim = real::claim(cast, p);
-        let look = self.look(cast, p, seen);
-        let step = look.step(Waiting { claim: &claim, lease: number(waiter.lease), quarantine: 0 });
-        let step = mistaken(cast.mutant, step, &look, &claim);
+        let claim = convert::claim(config, p);
+        let snapshot = self.queue_snapshot(config, p, seen);
+        let step = snapshot.next_action(WaiterParams {
+            claim: &claim,
+            lease: etcd_lease_id(waiter.lease),
+            quarantine: 0,
+        });
+        let step = mutate_decision(config.mutant, step, &snapshot, &claim);
         match step {
-            Step::Held(_) => return self.told(cast, p),
-            Step::Refused(_) => {
-                let write = self.leaving(cast, p);
-                let Write::Leave { changed, .. } = &write else { return Ok(()) };
-                let out = changed.is_empty();
-                if !out {
-                    self.send(cast, write, fate)?;
+            WaiterAction::Held(_) => return self.report_acquired(config, p),
+            WaiterAction::Refused(_) => {
+                let write = self.leave_transaction(config, p);
+                let Transaction::Leave { ticket_revisions: changed, .. } = &write else {
+                    return Ok(());
+                };
+                let has_no_tickets = changed.is_empty();
+                if !has_no_tickets {
+                    self.send(config, write, delivery)?;
                 }
-                self.at(p, if out { At::Refused } else { At::Fresh });
+                self.set_state(
+                    p,
+                    if has_no_tickets { WaiterState::Refused } else { WaiterState::NeedsSnapshot },
+                );
             }
-            Step::Wait(on) => self.at(p, At::Waits(seen.to_vec(), on)),
-            Step::GiveBack => {
-                self.release(cast, p, fate, false)?;
-                self.at(p, At::Fresh);
+            WaiterAction::Wait(on) => self.set_state(p, WaiterState::Watching(seen.to_vec(), on)),
+            WaiterAction::ReleasePartial => {
+                self.release(config, p, delivery, false)?;
+                self.set_state(p, WaiterState::NeedsSnapshot);
             }
-            Step::Requeue => {
-                let write = self.leaving(cast, p);
-                self.send(cast, write, fate)?;
-                self.at(p, At::Fresh);
+            WaiterAction::Requeue => {
+                let write = self.leave_transaction(config, p);
+                self.send(config, write, delivery)?;
+                self.set_state(p, WaiterState::NeedsSnapshot);
             }
-            Step::Join if waiter.in_doubt => {
+            WaiterAction::JoinQueue if waiter.join_unconfirmed => {
                 let own = &mut self.procs[usize::from(p)];
-                (own.in_doubt, own.lease, own.at) = (false, None, At::Fresh);
+                (own.join_unconfirmed, own.lease, own.state) =
+                    (false, None, WaiterState::NeedsSnapshot);
                 if let Some(lease) = waiter.lease {
-                    self.store.end(lease);
+                    self.store.end_lease(lease);
                 }
             }
-            Step::Join => {
-                let lease = self.lease(p);
-                let landed = self.send(cast, Write::Join { proc: p, lease }, fate)?;
-                self.procs[usize::from(p)].in_doubt = landed.is_none();
-                self.after_lease(p, landed);
+            WaiterAction::JoinQueue => {
+                let lease = self.get_or_grant_lease(p);
+                let landed = self.send(config, Transaction::Join { proc: p, lease }, delivery)?;
+                self.procs[usize::from(p)].join_unconfirmed = landed.is_none();
+                self.handle_ticket_write_result(p, landed);
             }
-            Step::Adopt => {
-                let lease = self.lease(p);
-                let each = cast.groups(p).iter().zip(seen);
-                let changed = each
-                    .filter_map(|(g, group)| Some((*g, real::ticket_of(cast, group, p)?.changed)));
-                let write = Write::Adopt { proc: p, lease, changed: changed.collect() };
-                let landed = self.send(cast, write, fate)?;
-                self.after_lease(p, landed);
+            WaiterAction::AdoptTickets => {
+                let lease = self.get_or_grant_lease(p);
+                let each = config.groups(p).iter().zip(seen);
+                let changed = each.filter_map(|(g, group)| {
+                    Some((*g, convert::find_ticket(config, group, p)?.mod_revision))
+                });
+                let write =
+                    Transaction::Adopt { proc: p, lease, ticket_revisions: changed.collect() };
+                let landed = self.send(config, write, delivery)?;
+                self.handle_ticket_write_result(p, landed);
             }
-            Step::Try(next) => {
+            WaiterAction::TryAcquire(next) => {
                 let names = next.keys().map(|name| name.parse::<usize>().unwrap());
                 let guards = names.map(|g| {
-                    let place = cast.place(p, g);
-                    let create = real::ticket_of(cast, &seen[place], p).map_or(0, |t| t.create);
-                    let (slots, halted) = (seen[place].revision, seen[place].halted);
-                    Seen { group: g, slots, create, halted }
-                });
-                let write = Write::Enter { proc: p, seen: guards.collect() };
-                match self.send(cast, write, fate)? {
-                    Some(Landed::Done) if cast.mutant != Mutant::GroupByGroup => {
-                        return self.told(cast, p);
+                    let position = config.group_position(p, g);
+                    let create = convert::find_ticket(config, &seen[position], p)
+                        .map_or(0, |t| t.create_revision);
+                    let (slots, halted) = (seen[position].revision, seen[position].halted);
+                    AcquireGuard {
+                        group: g,
+                        semaphore_revision: slots,
+                        ticket_create_revision: create,
+                        halted,
                     }
-                    _ => self.at(p, At::Fresh),
+                });
+                let write = Transaction::Acquire { proc: p, guards: guards.collect() };
+                match self.send(config, write, delivery)? {
+                    Some(TransactionResult::Committed) if config.mutant != Mutant::GroupByGroup => {
+                        return self.report_acquired(config, p);
+                    }
+                    _ => self.set_state(p, WaiterState::NeedsSnapshot),
                 }
             }
         }
         Ok(())
     }
 
-    fn told(&mut self, cast: &Cast, p: Proc) -> Result<(), String> {
-        self.at(p, At::Holds);
-        let robbed = self.procs[usize::from(p)].robbed;
-        let all = cast.groups(p).iter().all(|g| self.holds(*g, p));
-        if all || robbed {
+    fn report_acquired(&mut self, config: &ModelConfig, p: ProcessIndex) -> Result<(), String> {
+        self.set_state(p, WaiterState::Holding);
+        let force_unlocked = self.procs[usize::from(p)].force_unlocked;
+        let all = config.groups(p).iter().all(|g| self.holds_slot(*g, p));
+        if all || force_unlocked {
             Ok(())
         } else {
             Err(format!("process {p} believes that it acquired slots that it does not hold"))
@@ -437,155 +507,211 @@ impl World {
 
     /// Releases the slots of `p`, and returns whether the release is known to be complete. Reading
     /// and writing are one step here, because the production code retries after a conflict.
-    fn release(&mut self, cast: &Cast, p: Proc, fate: Fate, settle: bool) -> Result<bool, String> {
-        let anybody = cast.mutant == Mutant::ReleasesAnybody;
-        let node = cast.node(p);
-        let has = |g: &&usize| {
+    fn release(
+        &mut self,
+        config: &ModelConfig,
+        p: ProcessIndex,
+        delivery: Delivery,
+        settle: bool,
+    ) -> Result<bool, String> {
+        let ignore_nonce = config.mutant == Mutant::ReleaseIgnoresNonce;
+        let node = config.node_id(p);
+        let is_holder = |g: &&usize| {
             let holders = &self.store.groups[**g].holders;
-            holders.iter().any(|h| *h == p || (anybody && cast.node(*h) == node))
+            holders.iter().any(|h| *h == p || (ignore_nonce && config.node_id(*h) == node))
         };
-        let held = cast.groups(p).iter().filter(has);
+        let held = config.groups(p).iter().filter(is_holder);
         let seen: Vec<_> = held.map(|g| (*g, self.store.groups[*g].revision)).collect();
         if seen.is_empty() {
             return Ok(true);
         }
-        self.procs[usize::from(p)].released = true;
-        Ok(self.send(cast, Write::Release { proc: p, seen, settle }, fate)?.is_some())
+        self.procs[usize::from(p)].release_sent = true;
+        Ok(self
+            .send(
+                config,
+                Transaction::Release { proc: p, semaphore_revisions: seen, settle },
+                delivery,
+            )?
+            .is_some())
     }
 
-    fn leave(&mut self, cast: &Cast, p: Proc, fate: Fate) -> Result<(), String> {
-        let write = self.leaving(cast, p);
-        let Write::Leave { changed, .. } = &write else { return Ok(()) };
+    fn leave_queue(
+        &mut self,
+        config: &ModelConfig,
+        p: ProcessIndex,
+        delivery: Delivery,
+    ) -> Result<(), String> {
+        let write = self.leave_transaction(config, p);
+        let Transaction::Leave { ticket_revisions: changed, .. } = &write else { return Ok(()) };
         if changed.is_empty() {
-            let held = cast.groups(p).iter().any(|g| self.holds(*g, p));
-            self.at(p, if held { At::Holds } else { At::Done });
+            let held = config.groups(p).iter().any(|g| self.holds_slot(*g, p));
+            self.set_state(p, if held { WaiterState::Holding } else { WaiterState::Done });
             return Ok(());
         }
-        self.send(cast, write, fate).map(|_| ())
+        self.send(config, write, delivery).map(|_| ())
     }
 
-    fn leaving(&self, cast: &Cast, p: Proc) -> Write {
+    fn leave_transaction(&self, config: &ModelConfig, p: ProcessIndex) -> Transaction {
         let own = |g: &usize| {
-            let ticket = self.store.ticket(cast, *g, p).filter(|ticket| ticket.proc == p)?;
-            Some((*g, ticket.changed))
+            let ticket = self.store.ticket(config, *g, p).filter(|ticket| ticket.proc == p)?;
+            Some((*g, ticket.mod_revision))
         };
-        Write::Leave { proc: p, changed: cast.groups(p).iter().filter_map(own).collect() }
+        Transaction::Leave {
+            proc: p,
+            ticket_revisions: config.groups(p).iter().filter_map(own).collect(),
+        }
     }
 
     /// Sends a transaction to etcd. Returns `None` if the sender receives no response.
-    fn send(&mut self, cast: &Cast, write: Write, fate: Fate) -> Result<Option<Landed>, String> {
-        match fate {
-            Fate::Answered => self.land(cast, &write).map(Some),
-            Fate::Lost => self.land(cast, &write).map(|_| None),
-            Fate::Late => {
-                self.flying.push(write);
+    fn send(
+        &mut self,
+        config: &ModelConfig,
+        write: Transaction,
+        delivery: Delivery,
+    ) -> Result<Option<TransactionResult>, String> {
+        match delivery {
+            Delivery::Normal => self.execute_and_check(config, &write).map(Some),
+            Delivery::ResponseLost => self.execute_and_check(config, &write).map(|_| None),
+            Delivery::Delayed => {
+                self.delayed_writes.push(write);
                 Ok(None)
             }
         }
     }
 
-    fn after_lease(&mut self, p: Proc, landed: Option<Landed>) {
-        if landed == Some(Landed::LeaseGone) {
+    fn handle_ticket_write_result(&mut self, p: ProcessIndex, landed: Option<TransactionResult>) {
+        if landed == Some(TransactionResult::LeaseExpired) {
             self.procs[usize::from(p)].lease = None;
         }
-        self.at(p, At::Fresh);
+        self.set_state(p, WaiterState::NeedsSnapshot);
     }
 
-    fn lease(&mut self, p: Proc) -> u8 {
-        let flying = self.flying.iter().filter_map(|write| match write {
-            Write::Join { lease, .. } | Write::Adopt { lease, .. } => Some(*lease),
-            Write::Enter { .. } | Write::Leave { .. } | Write::Release { .. } => None,
+    fn get_or_grant_lease(&mut self, p: ProcessIndex) -> u8 {
+        let delayed_leases = self.delayed_writes.iter().filter_map(|write| match write {
+            Transaction::Join { lease, .. } | Transaction::Adopt { lease, .. } => Some(*lease),
+            Transaction::Acquire { .. }
+            | Transaction::Leave { .. }
+            | Transaction::Release { .. } => None,
         });
-        let used = self.procs.iter().filter_map(|w| w.lease).chain(flying).collect();
+        let used = self.procs.iter().filter_map(|w| w.lease).chain(delayed_leases).collect();
         if let Some(lease) = self.procs[usize::from(p)].lease {
             return lease;
         }
-        let lease = self.store.grant(&used);
+        let lease = self.store.grant_lease(&used);
         self.procs[usize::from(p)].lease = Some(lease);
         lease
     }
 
     /// Executes a transaction. If it grants a slot, checks the admission rules against the state
     /// just before it.
-    fn land(&mut self, cast: &Cast, write: &Write) -> Result<Landed, String> {
+    fn execute_and_check(
+        &mut self,
+        config: &ModelConfig,
+        write: &Transaction,
+    ) -> Result<TransactionResult, String> {
         let before = self.store.clone();
-        let landed = self.store.land(cast, write);
-        let (Write::Enter { proc, .. }, Landed::Done) = (write, landed) else { return Ok(landed) };
+        let landed = self.store.execute(config, write);
+        let (Transaction::Acquire { proc, .. }, TransactionResult::Committed) = (write, landed)
+        else {
+            return Ok(landed);
+        };
         let waiter = &mut self.procs[usize::from(*proc)];
-        (waiter.robbed, waiter.released) = (false, false);
-        let (before, after) = (real::fleet(cast, &before), real::fleet(cast, &self.store));
-        trace::admissions(&before, &after, 0).map(|_| landed)
+        (waiter.force_unlocked, waiter.release_sent) = (false, false);
+        let (before, after) =
+            (convert::traced_fleet(config, &before), convert::traced_fleet(config, &self.store));
+        trace::check_admissions(&before, &after, 0).map(|_| landed)
     }
 
     /// Checks the invariants that must hold in every state.
-    fn promises(&self, cast: &Cast) -> Result<(), String> {
+    fn check_invariants(&self, config: &ModelConfig) -> Result<(), String> {
         for (index, waiter) in self.procs.iter().enumerate() {
-            let p = Proc::try_from(index).unwrap();
-            let held = cast.groups(p).iter().filter(|g| self.holds(**g, p)).count();
-            if matches!(waiter.at, At::Done | At::Refused) && held > 0 {
+            let p = ProcessIndex::try_from(index).unwrap();
+            let held = config.groups(p).iter().filter(|g| self.holds_slot(**g, p)).count();
+            if matches!(waiter.state, WaiterState::Done | WaiterState::Refused) && held > 0 {
                 return Err(format!("process {p} has finished but still holds a slot"));
             }
-            if !waiter.robbed && held > 0 && held < cast.groups(p).len() {
+            if !waiter.force_unlocked && held > 0 && held < config.groups(p).len() {
                 return Err(format!("process {p} holds slots in only some of its groups"));
             }
-            let kept = waiter.robbed || waiter.released || held == cast.groups(p).len();
-            if waiter.at == At::Holds && !kept {
+            let kept =
+                waiter.force_unlocked || waiter.release_sent || held == config.groups(p).len();
+            if waiter.state == WaiterState::Holding && !kept {
                 return Err(format!("process {p} lost its slot"));
             }
             // A waiting process may hold slots in all of its groups through a delayed write,
             // because its watch is about to report that.
-            let part = held > 0 && held < cast.groups(p).len();
-            if matches!(waiter.at, At::Waits(..)) && part {
+            let part = held > 0 && held < config.groups(p).len();
+            if matches!(waiter.state, WaiterState::Watching(..)) && part {
                 return Err(format!("process {p} waits while holding slots in some of its groups"));
             }
         }
         Ok(())
     }
 
-    fn look(&self, cast: &Cast, p: Proc, seen: &[Group]) -> Look {
-        let each = cast.groups(p).iter().zip(seen);
-        let groups = each.map(|(g, group)| (g.to_string(), real::group_look(cast, group, p)));
-        Look { revision: self.store.revision, groups: groups.collect::<BTreeMap<_, _>>() }
+    fn queue_snapshot(
+        &self,
+        config: &ModelConfig,
+        p: ProcessIndex,
+        seen: &[Group],
+    ) -> QueueSnapshot {
+        let each = config.groups(p).iter().zip(seen);
+        let groups =
+            each.map(|(g, group)| (g.to_string(), convert::group_snapshot(config, group, p)));
+        QueueSnapshot { revision: self.store.revision, groups: groups.collect::<BTreeMap<_, _>>() }
     }
 }
 
-fn index(name: &str) -> usize {
+fn group_index(name: &str) -> usize {
     name.parse().unwrap()
 }
 
-fn number(lease: Option<u8>) -> Option<i64> {
+fn etcd_lease_id(lease: Option<u8>) -> Option<i64> {
     lease.map(i64::from)
 }
 
 /// Replaces a waiter's correct decision with the wrong one that `mutant` would make.
-fn mistaken(mutant: Mutant, step: Step, look: &Look, claim: &Holder) -> Step {
+fn mutate_decision(
+    mutant: Mutant,
+    step: WaiterAction,
+    snapshot: &QueueSnapshot,
+    claim: &Holder,
+) -> WaiterAction {
     let admitting = || {
-        let each = look.groups.iter();
+        let each = snapshot.groups.iter();
         each.filter_map(|(name, g)| Some((name.clone(), g.slots.admit(claim, 0).ok()?)))
     };
-    let free = || admitting().filter(|(name, _)| !look.groups[name].settling);
+    let free = || admitting().filter(|(name, _)| !snapshot.groups[name].settling);
     match (mutant, step) {
-        (Mutant::AnybodyTries, Step::Wait(_)) if free().count() == look.groups.len() => {
-            Step::Try(free().collect())
-        }
-        (Mutant::IgnoresSettle, Step::Wait(_))
-            if look.groups.values().all(|g| g.ahead.is_none())
-                && admitting().count() == look.groups.len() =>
+        (Mutant::IgnoresQueueOrder, WaiterAction::Wait(_))
+            if free().count() == snapshot.groups.len() =>
         {
-            Step::Try(admitting().collect())
+            WaiterAction::TryAcquire(free().collect())
         }
-        (Mutant::GroupByGroup, Step::Try(all)) => Step::Try(all.into_iter().take(1).collect()),
-        (Mutant::KeepsAPart, Step::GiveBack) => {
-            let step = Look { groups: missing(look, claim), ..look.clone() };
-            let lease = step.groups.values().find_map(|g| g.own.as_ref()).map(|own| own.lease);
-            step.step(Waiting { claim, lease, quarantine: 0 })
+        (Mutant::IgnoresSettle, WaiterAction::Wait(_))
+            if snapshot.groups.values().all(|g| g.ticket_ahead.is_none())
+                && admitting().count() == snapshot.groups.len() =>
+        {
+            WaiterAction::TryAcquire(admitting().collect())
+        }
+        (Mutant::GroupByGroup, WaiterAction::TryAcquire(all)) => {
+            WaiterAction::TryAcquire(all.into_iter().take(1).collect())
+        }
+        (Mutant::KeepsPartialSlots, WaiterAction::ReleasePartial) => {
+            let step =
+                QueueSnapshot { groups: groups_without_slot(snapshot, claim), ..snapshot.clone() };
+            let lease =
+                step.groups.values().find_map(|g| g.own_ticket.as_ref()).map(|own| own.lease);
+            step.next_action(WaiterParams { claim, lease, quarantine: 0 })
         }
         (_, step) => step,
     }
 }
 
 /// Returns the groups in which `claim` holds no slot yet.
-fn missing(look: &Look, claim: &Holder) -> BTreeMap<String, GroupLook> {
-    let lacks = |g: &GroupLook| !g.slots.held_by(&claim.node, &claim.nonce);
-    look.groups.iter().filter(|(_, g)| lacks(g)).map(|(n, g)| (n.clone(), g.clone())).collect()
+fn groups_without_slot(
+    snapshot: &QueueSnapshot,
+    claim: &Holder,
+) -> BTreeMap<String, GroupSnapshot> {
+    let lacks = |g: &GroupSnapshot| !g.slots.is_held_by(&claim.node, &claim.nonce);
+    snapshot.groups.iter().filter(|(_, g)| lacks(g)).map(|(n, g)| (n.clone(), g.clone())).collect()
 }

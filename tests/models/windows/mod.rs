@@ -49,12 +49,12 @@ fn hours(count: u64) -> Duration {
     minutes(60 * count)
 }
 
-fn clock(text: &str) -> Time {
+fn time_of_day(text: &str) -> Time {
     text.parse().unwrap()
 }
 
 fn window(days: &[Weekday], start: &str, length: Duration, zone_name: &str) -> Window {
-    let (days, start, zone) = (days.to_vec(), clock(start), zone(zone_name));
+    let (days, start, zone) = (days.to_vec(), time_of_day(start), zone(zone_name));
     Window { days, monthly: Vec::new(), start, length, end: None, zone }
 }
 

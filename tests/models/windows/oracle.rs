@@ -2,10 +2,10 @@
 //! of a few weeks separately.
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
-use lockkeeper_core::window::{Freeze, NotYet, Opening, Schedule, Window};
+use lockkeeper_core::window::{Freeze, Schedule, Window, WindowStatus, WindowWaitReason};
 
 /// The status of a schedule in each minute of a range that starts at `first`.
-pub struct Minutes {
+pub struct MinuteOracle {
     first: Timestamp,
     /// For each minute, whether it is inside a window and outside every freeze.
     pub open: Vec<bool>,
@@ -13,20 +13,20 @@ pub struct Minutes {
     pub frozen: Vec<bool>,
 }
 
-impl Minutes {
+impl MinuteOracle {
     pub fn new(schedule: &Schedule, first: Timestamp, count: usize) -> Self {
         let mut covered = vec![schedule.windows.is_empty(); count];
         let mut clocks: Vec<(TimeZone, Vec<DateTime>)> = Vec::new();
         for window in &schedule.windows {
             if !clocks.iter().any(|(zone, _)| *zone == window.zone) {
-                clocks.push((window.zone.clone(), shown(&window.zone, first, count)));
+                clocks.push((window.zone.clone(), local_times(&window.zone, first, count)));
             }
             let (_, shown) = clocks.iter().find(|(zone, _)| *zone == window.zone).unwrap();
-            cover(&mut covered, window, shown);
+            mark_window(&mut covered, window, shown);
         }
         let mut frozen = vec![false; count];
         for freeze in &schedule.freezes {
-            freeze_over(&mut frozen, freeze, first);
+            mark_freeze(&mut frozen, freeze, first);
         }
         let open = covered.iter().zip(&frozen).map(|(covered, frozen)| *covered && !frozen);
         Self { first, open: open.collect(), frozen }
@@ -34,32 +34,46 @@ impl Minutes {
 
     /// Returns the status that [`Schedule::at`] must report for minute `now`, or `None` if the
     /// oracle's range is too short to determine it.
-    pub fn at(&self, schedule: &Schedule, now: usize, place: f64) -> Option<Expected> {
+    pub fn expected_status(
+        &self,
+        schedule: &Schedule,
+        now: usize,
+        spread_position: f64,
+    ) -> Option<ExpectedStatus> {
         if self.frozen[now] {
-            return Some(Expected::Frozen(self.next(schedule, now, place)));
+            return Some(ExpectedStatus::Frozen(self.next_start(schedule, now, spread_position)));
         }
         if !self.open[now] {
-            return Some(Expected::Closed(self.next(schedule, now, place)));
+            return Some(ExpectedStatus::Closed(self.next_start(schedule, now, spread_position)));
         }
-        let (begin, end) = self.around(now);
+        let (begin, end) = self.opening_around(now);
         let closes = (end < self.open.len()).then(|| self.instant(end));
-        let too_short =
-            || Expected::Waiting(closes, NotYet::TooShort, self.next(schedule, end, place));
-        match self.moment(schedule, begin, end, place) {
-            Moment::TooShort => return Some(too_short()),
-            Moment::At(moment) if self.instant(now) < moment => {
-                return Some(Expected::Waiting(closes, NotYet::Spread, Some(moment)));
+        let too_short = || {
+            ExpectedStatus::Waiting(
+                closes,
+                WindowWaitReason::TooShort,
+                self.next_start(schedule, end, spread_position),
+            )
+        };
+        match self.earliest_start(schedule, begin, end, spread_position) {
+            EarliestStart::TooShort => return Some(too_short()),
+            EarliestStart::At(moment) if self.instant(now) < moment => {
+                return Some(ExpectedStatus::Waiting(
+                    closes,
+                    WindowWaitReason::Spread,
+                    Some(moment),
+                ));
             }
             // The opening began before the oracle's range, but longer ago than the spread.
-            Moment::Unseen if 60 * (now as u64) >= schedule.spread.as_secs() => {}
-            Moment::Unseen => return None,
-            Moment::At(_) => {}
+            EarliestStart::OutOfRange if 60 * (now as u64) >= schedule.spread.as_secs() => {}
+            EarliestStart::OutOfRange => return None,
+            EarliestStart::At(_) => {}
         }
         let left = 60 * (end - now) as u64;
         match (left < schedule.min_remaining.as_secs(), closes) {
             (true, Some(_)) => Some(too_short()),
             (true, None) => None,
-            (false, _) => Some(Expected::Open(closes)),
+            (false, _) => Some(ExpectedStatus::Open(closes)),
         }
     }
 
@@ -69,76 +83,89 @@ impl Minutes {
 
     /// Returns the first minute and the exclusive end of the opening that contains the open minute
     /// `now`.
-    fn around(&self, now: usize) -> (usize, usize) {
-        let begin = (0..now).rev().find(|minute| !self.open[*minute]).map_or(0, |shut| shut + 1);
+    fn opening_around(&self, now: usize) -> (usize, usize) {
+        let begin =
+            (0..now).rev().find(|minute| !self.open[*minute]).map_or(0, |closed| closed + 1);
         let end = (now..self.open.len()).find(|minute| !self.open[*minute]);
         (begin, end.unwrap_or(self.open.len()))
     }
 
     /// Returns the earliest time at which a node may start a cycle after `from`, which must be a
     /// minute outside every opening.
-    fn next(&self, schedule: &Schedule, from: usize, place: f64) -> Option<Timestamp> {
+    fn next_start(
+        &self,
+        schedule: &Schedule,
+        from: usize,
+        spread_position: f64,
+    ) -> Option<Timestamp> {
         let mut minute = from;
         loop {
             minute = (minute..self.open.len()).find(|minute| self.open[*minute])?;
-            let (begin, end) = self.around(minute);
-            match self.moment(schedule, begin, end, place) {
-                Moment::At(moment) => return Some(moment),
-                Moment::Unseen => return None,
-                Moment::TooShort => minute = end,
+            let (begin, end) = self.opening_around(minute);
+            match self.earliest_start(schedule, begin, end, spread_position) {
+                EarliestStart::At(moment) => return Some(moment),
+                EarliestStart::OutOfRange => return None,
+                EarliestStart::TooShort => minute = end,
             }
         }
     }
 
     /// Returns the node's earliest start in the opening from `begin` to `end`, given its position
     /// in the spread.
-    fn moment(&self, schedule: &Schedule, begin: usize, end: usize, place: f64) -> Moment {
-        let (spread, least) = (schedule.spread.as_secs(), schedule.min_remaining.as_secs());
+    fn earliest_start(
+        &self,
+        schedule: &Schedule,
+        begin: usize,
+        end: usize,
+        spread_position: f64,
+    ) -> EarliestStart {
+        let (spread, min_remaining) = (schedule.spread.as_secs(), schedule.min_remaining.as_secs());
         let length = 60 * (end - begin) as u64;
-        let ends_unseen = end == self.open.len();
-        if begin == 0 || (ends_unseen && length <= spread + least) {
-            return Moment::Unseen;
+        let ends_beyond_range = end == self.open.len();
+        if begin == 0 || (ends_beyond_range && length <= spread + min_remaining) {
+            return EarliestStart::OutOfRange;
         }
-        if length < least {
-            return Moment::TooShort;
+        if length < min_remaining {
+            return EarliestStart::TooShort;
         }
-        let room = if ends_unseen { spread } else { spread.min(length - least) };
-        let wait = (room as f64 * place).floor() as i64;
-        Moment::At(Timestamp::from_second(self.instant(begin).as_second() + wait).unwrap())
+        let usable_spread =
+            if ends_beyond_range { spread } else { spread.min(length - min_remaining) };
+        let wait = (usable_spread as f64 * spread_position).floor() as i64;
+        EarliestStart::At(Timestamp::from_second(self.instant(begin).as_second() + wait).unwrap())
     }
 }
 
 /// The earliest time at which a node may start a cycle within one opening.
-enum Moment {
+enum EarliestStart {
     At(Timestamp),
     /// The opening is shorter than `min_remaining`.
     TooShort,
     /// The opening extends beyond the oracle's range, so the start cannot be determined.
-    Unseen,
+    OutOfRange,
 }
 
 /// The window status according to the oracle. A timestamp is `None` if it is beyond the oracle's
 /// range.
 #[derive(Debug, PartialEq)]
-pub enum Expected {
+pub enum ExpectedStatus {
     Open(Option<Timestamp>),
-    Waiting(Option<Timestamp>, NotYet, Option<Timestamp>),
+    Waiting(Option<Timestamp>, WindowWaitReason, Option<Timestamp>),
     Closed(Option<Timestamp>),
     Frozen(Option<Timestamp>),
 }
 
-impl Expected {
+impl ExpectedStatus {
     /// Converts the schedule's result for comparison with the oracle. Instants from `last` on are
     /// beyond the oracle's range and become `None`.
-    pub fn of(opening: &Opening, last: Timestamp) -> Self {
-        let seen = |instant: Option<Timestamp>| instant.filter(|instant| *instant < last);
+    pub fn from_status(opening: &WindowStatus, last: Timestamp) -> Self {
+        let in_range = |instant: Option<Timestamp>| instant.filter(|instant| *instant < last);
         match opening {
-            Opening::Open { closes } => Self::Open(seen(*closes)),
-            Opening::OpenButWaiting { closes, why, next } => {
-                Self::Waiting(seen(*closes), *why, seen(*next))
+            WindowStatus::Open { closes } => Self::Open(in_range(*closes)),
+            WindowStatus::OpenButWaiting { closes, why, next } => {
+                Self::Waiting(in_range(*closes), *why, in_range(*next))
             }
-            Opening::Closed { next } => Self::Closed(seen(*next)),
-            Opening::Frozen { next, .. } => Self::Frozen(seen(*next)),
+            WindowStatus::Closed { next } => Self::Closed(in_range(*next)),
+            WindowStatus::Frozen { next, .. } => Self::Frozen(in_range(*next)),
         }
     }
 }
@@ -149,17 +176,17 @@ fn instant(first: Timestamp, minute: usize) -> Timestamp {
 
 /// A window that opened up to this many minutes before the oracle's range may still be open within
 /// it.
-const BEFORE: usize = 8 * 24 * 60;
+const LOOKBACK_MINUTES: usize = 8 * 24 * 60;
 
 /// Returns the local time in `zone` for each minute, starting [`LOOKBACK_MINUTES`] before `first`.
-fn shown(zone: &TimeZone, first: Timestamp, count: usize) -> Vec<DateTime> {
-    let begin = Timestamp::from_second(first.as_second() - 60 * BEFORE as i64).unwrap();
-    (0..BEFORE + count).map(|minute| zone.to_datetime(instant(begin, minute))).collect()
+fn local_times(zone: &TimeZone, first: Timestamp, count: usize) -> Vec<DateTime> {
+    let begin = Timestamp::from_second(first.as_second() - 60 * LOOKBACK_MINUTES as i64).unwrap();
+    (0..LOOKBACK_MINUTES + count).map(|minute| zone.to_datetime(instant(begin, minute))).collect()
 }
 
 /// Marks the minutes that `window` covers. A window opens in the first minute in which the local
 /// time has reached its start on one of its days, and stays open for its length.
-fn cover(covered: &mut [bool], window: &Window, shown: &[DateTime]) {
+fn mark_window(covered: &mut [bool], window: &Window, shown: &[DateTime]) {
     let length = window.length.as_secs() as usize / 60;
     let mut latest = shown[0];
     for (minute, now) in shown.iter().enumerate() {
@@ -169,7 +196,9 @@ fn cover(covered: &mut [bool], window: &Window, shown: &[DateTime]) {
             let start = date.to_datetime(window.start);
             if latest < start && start <= *now && window.days.contains(&date.weekday()) {
                 let end = (minute + length).min(shown.len());
-                covered[minute.max(BEFORE) - BEFORE..end.max(BEFORE) - BEFORE].fill(true);
+                covered[minute.max(LOOKBACK_MINUTES) - LOOKBACK_MINUTES
+                    ..end.max(LOOKBACK_MINUTES) - LOOKBACK_MINUTES]
+                    .fill(true);
             }
             date = date.tomorrow().unwrap();
         }
@@ -179,7 +208,7 @@ fn cover(covered: &mut [bool], window: &Window, shown: &[DateTime]) {
 
 /// Marks as frozen all minutes from the first to the last one whose local date is within the
 /// freeze.
-fn freeze_over(frozen: &mut [bool], freeze: &Freeze, first: Timestamp) {
+fn mark_freeze(frozen: &mut [bool], freeze: &Freeze, first: Timestamp) {
     let has_date = |minute: &usize| {
         let date = freeze.zone.to_datetime(instant(first, *minute)).date();
         freeze.from <= date && date <= freeze.to

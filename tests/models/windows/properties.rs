@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use jiff::{Timestamp, civil::Time};
-use lockkeeper_core::window::{Freeze, Opening, Schedule, Window};
+use lockkeeper_core::window::{Freeze, Schedule, Window, WindowStatus};
 use proptest::{collection::vec, prelude::*};
 
 use super::{
     DAILY, minutes,
-    oracle::{Expected, Minutes},
+    oracle::{ExpectedStatus, MinuteOracle},
     utc, zone,
 };
 
 /// Time zones, each with an instant near one of its clock changes, or at a calendar edge if it has
 /// none.
-const CHANGES: [(&str, &str); 16] = [
+const CLOCK_CHANGES: [(&str, &str); 16] = [
     ("Europe/Berlin", "2026-03-29T01:00:00Z"),
     ("Europe/Berlin", "2026-10-25T01:00:00Z"),
     ("America/New_York", "2026-03-08T07:00:00Z"),
@@ -38,8 +38,8 @@ const CHANGES: [(&str, &str); 16] = [
 ];
 
 const DAY: usize = 24 * 60;
-const BEFORE: usize = 9 * DAY;
-const AFTER: usize = 12 * DAY;
+const MINUTES_BEFORE_CHANGE: usize = 9 * DAY;
+const MINUTES_AFTER_CHANGE: usize = 12 * DAY;
 
 fn windows(zone_name: &'static str) -> impl Strategy<Value = Vec<Window>> {
     let days =
@@ -53,35 +53,31 @@ fn windows(zone_name: &'static str) -> impl Strategy<Value = Vec<Window>> {
         (1_u64..30).prop_map(|hours| minutes(60 * hours)),
         (1_u64..=7).prop_map(|days| minutes(24 * 60 * days)),
     ];
-    let other = prop_oneof![4 => Just(zone_name), 1 => Just("UTC"), 1 => Just("Asia/Kathmandu")];
-    let one = (days, start, length, other).prop_map(|(days, start, length, zone_name)| Window {
-        days,
-        monthly: Vec::new(),
-        start,
-        length,
-        end: None,
-        zone: zone(zone_name),
+    let zone_names =
+        prop_oneof![4 => Just(zone_name), 1 => Just("UTC"), 1 => Just("Asia/Kathmandu")];
+    let window = (days, start, length, zone_names).prop_map(|(days, start, length, zone_name)| {
+        Window { days, monthly: Vec::new(), start, length, end: None, zone: zone(zone_name) }
     });
-    vec(one, 0..4)
+    vec(window, 0..4)
 }
 
 fn freezes(zone_name: &'static str, near: Timestamp) -> impl Strategy<Value = Vec<Freeze>> {
-    let one = (-9_i64..20, 0_i64..6).prop_map(move |(first, length)| {
+    let freeze = (-9_i64..20, 0_i64..6).prop_map(move |(first, length)| {
         let date = zone(zone_name).to_datetime(near).date();
         let from = date.saturating_add(jiff::Span::new().days(first));
         let to = from.saturating_add(jiff::Span::new().days(length));
         Freeze { from, to, zone: zone(zone_name), reason: "frozen".to_owned() }
     });
-    vec(one, 0..3)
+    vec(freeze, 0..3)
 }
 
 /// Generates a schedule and an instant near a clock change in its time zone.
-fn cases() -> impl Strategy<Value = (Schedule, Timestamp)> {
-    proptest::sample::select(CHANGES.to_vec()).prop_flat_map(|(zone_name, change)| {
+fn schedules_near_clock_changes() -> impl Strategy<Value = (Schedule, Timestamp)> {
+    proptest::sample::select(CLOCK_CHANGES.to_vec()).prop_flat_map(|(zone_name, change)| {
         let near = utc(change);
         let spread = prop_oneof![Just(0_u64), 1_u64..180, Just(24 * 60)].prop_map(minutes);
-        let least = prop_oneof![Just(0_u64), 1_u64..180].prop_map(minutes);
-        (windows(zone_name), freezes(zone_name, near), spread, least).prop_map(
+        let min_remaining = prop_oneof![Just(0_u64), 1_u64..180].prop_map(minutes);
+        (windows(zone_name), freezes(zone_name, near), spread, min_remaining).prop_map(
             move |(windows, freezes, spread, min_remaining)| {
                 (Schedule { windows, freezes, spread, min_remaining }, near)
             },
@@ -104,16 +100,16 @@ fn any_instant() -> impl Strategy<Value = Timestamp> {
     ]
 }
 
-fn places() -> impl Strategy<Value = f64> {
+fn spread_positions() -> impl Strategy<Value = f64> {
     prop_oneof![Just(0.0), Just(0.25), Just(0.5), Just(0.875), Just(1.0)]
 }
 
-fn next_of(opening: &Opening) -> Option<Timestamp> {
+fn next_start(opening: &WindowStatus) -> Option<Timestamp> {
     match opening {
-        Opening::Open { .. } => None,
-        Opening::OpenButWaiting { next, .. }
-        | Opening::Closed { next }
-        | Opening::Frozen { next, .. } => *next,
+        WindowStatus::Open { .. } => None,
+        WindowStatus::OpenButWaiting { next, .. }
+        | WindowStatus::Closed { next }
+        | WindowStatus::Frozen { next, .. } => *next,
     }
 }
 
@@ -122,25 +118,25 @@ proptest! {
 
     #[test]
     fn schedule_agrees_with_the_minute_by_minute_oracle(
-        (schedule, near) in cases(),
-        place in places(),
-        far in vec(BEFORE - 2 * DAY..BEFORE + 8 * DAY, 20),
-        near_change in vec(BEFORE - 5 * 60..BEFORE + 5 * 60, 40),
+        (schedule, near) in schedules_near_clock_changes(),
+        place in spread_positions(),
+        far in vec(MINUTES_BEFORE_CHANGE - 2 * DAY..MINUTES_BEFORE_CHANGE + 8 * DAY, 20),
+        near_change in vec(MINUTES_BEFORE_CHANGE - 5 * 60..MINUTES_BEFORE_CHANGE + 5 * 60, 40),
     ) {
-        let first = Timestamp::from_second(near.as_second() - 60 * BEFORE as i64).unwrap();
-        let minutes = Minutes::new(&schedule, first, BEFORE + AFTER);
-        let last = minutes.instant(BEFORE + AFTER);
+        let first = Timestamp::from_second(near.as_second() - 60 * MINUTES_BEFORE_CHANGE as i64).unwrap();
+        let minutes = MinuteOracle::new(&schedule, first, MINUTES_BEFORE_CHANGE + MINUTES_AFTER_CHANGE);
+        let last = minutes.instant(MINUTES_BEFORE_CHANGE + MINUTES_AFTER_CHANGE);
         for minute in far.into_iter().chain(near_change) {
             let now = minutes.instant(minute);
-            let found = schedule.at(now, place);
+            let found = schedule.status_at(now, place);
             prop_assert_eq!(schedule.contains(now), minutes.open[minute], "contains {}", now);
-            if let Some(expected) = minutes.at(&schedule, minute, place) {
+            if let Some(expected) = minutes.expected_status(&schedule, minute, place) {
                 // If the next start is beyond the oracle's range, only the kind of status must
                 // match. Otherwise the results must be equal.
-                let found = Expected::of(&found, last);
+                let found = ExpectedStatus::from_status(&found, last);
                 let blind = matches!(
                     &expected,
-                    Expected::Closed(None) | Expected::Frozen(None) | Expected::Waiting(_, _, None)
+                    ExpectedStatus::Closed(None) | ExpectedStatus::Frozen(None) | ExpectedStatus::Waiting(_, _, None)
                 );
                 let same = std::mem::discriminant(&found) == std::mem::discriminant(&expected);
                 prop_assert!(found == expected || (blind && same), "{now}: {found:?} {expected:?}");
@@ -149,7 +145,7 @@ proptest! {
     }
 
     #[test]
-    fn openings_include_their_start_and_exclude_their_end((schedule, near) in cases()) {
+    fn openings_include_their_start_and_exclude_their_end((schedule, near) in schedules_near_clock_changes()) {
         for span in schedule.openings(near).take(6) {
             if let Some(opens) = span.opens {
                 prop_assert!(schedule.contains(opens));
@@ -164,27 +160,27 @@ proptest! {
 
     #[test]
     fn next_is_the_earliest_time_at_which_a_node_may_begin(
-        (schedule, near) in cases(),
+        (schedule, near) in schedules_near_clock_changes(),
         offset in -20_000_i64..20_000,
         place in 0.0..=1.0_f64,
     ) {
         let now = Timestamp::from_second(near.as_second() + 60 * offset).unwrap();
-        if let Some(next) = next_of(&schedule.at(now, place)) {
+        if let Some(next) = next_start(&schedule.status_at(now, place)) {
             prop_assert!(next > now);
-            prop_assert!(schedule.at(next, place).may_begin(), "{next}");
+            prop_assert!(schedule.status_at(next, place).may_begin(), "{next}");
             let before = next - Duration::from_nanos(1);
-            prop_assert!(before < now || !schedule.at(before, place).may_begin(), "{before}");
+            prop_assert!(before < now || !schedule.status_at(before, place).may_begin(), "{before}");
         }
     }
 
     #[test]
     fn cycle_begins_only_inside_a_window_with_enough_time_left(
-        (schedule, near) in cases(),
+        (schedule, near) in schedules_near_clock_changes(),
         offset in -20_000_i64..20_000,
         place in 0.0..=1.0_f64,
     ) {
         let now = Timestamp::from_second(near.as_second() + 60 * offset).unwrap();
-        if let Opening::Open { closes } = schedule.at(now, place) {
+        if let WindowStatus::Open { closes } = schedule.status_at(now, place) {
             prop_assert!(schedule.contains(now));
             if let Some(closes) = closes {
                 let last = closes - schedule.min_remaining;
@@ -195,20 +191,20 @@ proptest! {
 
     #[test]
     fn every_representable_instant_has_a_consistent_status(
-        (schedule, _) in cases(),
+        (schedule, _) in schedules_near_clock_changes(),
         now in any_instant(),
         place in any::<f64>(),
     ) {
-        let opening = schedule.at(now, place);
-        let open = matches!(opening, Opening::Open { .. } | Opening::OpenButWaiting { .. });
+        let opening = schedule.status_at(now, place);
+        let open = matches!(opening, WindowStatus::Open { .. } | WindowStatus::OpenButWaiting { .. });
         prop_assert_eq!(open, schedule.contains(now));
-        prop_assert!(next_of(&opening).is_none_or(|next| next > now));
+        prop_assert!(next_start(&opening).is_none_or(|next| next > now));
         prop_assert!(schedule.openings(now).take(3).count() <= 3);
     }
 
     #[test]
     fn extreme_field_values_do_not_panic(
-        (mut schedule, near) in cases(),
+        (mut schedule, near) in schedules_near_clock_changes(),
         days in any::<bool>(),
         extremes in any::<bool>(),
     ) {
@@ -220,7 +216,7 @@ proptest! {
         }
         schedule.spread = Duration::MAX;
         schedule.min_remaining = if extremes { Duration::ZERO } else { Duration::MAX };
-        let opening = schedule.at(near, 1.0);
+        let opening = schedule.status_at(near, 1.0);
         prop_assert!(extremes || !opening.may_begin() || schedule.windows.is_empty());
     }
 }

@@ -1,22 +1,24 @@
 //! Table tests for the behaviour of maintenance windows that the manual documents.
 
 use jiff::{Timestamp, civil::Weekday};
-use lockkeeper_core::window::{Monthly, NotYet, Opening, Schedule, Span, Window};
+use lockkeeper_core::window::{
+    MonthlyWeekday, OpenPeriod, Schedule, Window, WindowStatus, WindowWaitReason,
+};
 
-use super::{DAILY, clock, freeze, hours, minutes, schedule, utc, window, zone};
+use super::{DAILY, freeze, hours, minutes, schedule, time_of_day, utc, window, zone};
 
 /// Returns the first `count` openings from `from` on, as formatted opening and closing times.
 fn openings(schedule: &Schedule, from: &str, count: usize) -> Vec<(String, String)> {
     let text = |instant: Option<Timestamp>| instant.unwrap().to_string();
     let spans = schedule.openings(utc(from)).take(count);
-    spans.map(|Span { opens, closes }| (text(opens), text(closes))).collect()
+    spans.map(|OpenPeriod { opens, closes }| (text(opens), text(closes))).collect()
 }
 
 /// A test case for a daily window: time zone, start time, length in minutes, the instant to search
 /// from, and the expected opening and closing times.
-type Row<'a> = (&'a str, &'a str, u64, &'a str, (&'a str, &'a str));
+type DailyWindowCase<'a> = (&'a str, &'a str, u64, &'a str, (&'a str, &'a str));
 
-fn check(rows: &[Row<'_>]) {
+fn assert_first_openings(rows: &[DailyWindowCase<'_>]) {
     for (zone, start, minutes_long, from, (opens, closes)) in rows {
         let schedule = schedule([window(&DAILY, start, minutes(*minutes_long), zone)]);
         let found = openings(&schedule, from, 1);
@@ -26,8 +28,8 @@ fn check(rows: &[Row<'_>]) {
 }
 
 #[test]
-fn a_start_that_the_clock_skips_happens_when_it_jumps_and_keeps_its_length() {
-    check(&[
+fn skipped_start_time_opens_at_the_clock_jump_and_keeps_its_length() {
+    assert_first_openings(&[
         // 02:00 CET becomes 03:00 CEST.
         (
             "Europe/Berlin",
@@ -98,8 +100,8 @@ fn a_start_that_the_clock_skips_happens_when_it_jumps_and_keeps_its_length() {
 }
 
 #[test]
-fn a_start_that_happens_twice_counts_the_first_time() {
-    check(&[
+fn repeated_start_time_opens_only_at_its_first_occurrence() {
+    assert_first_openings(&[
         (
             "Europe/Berlin",
             "02:30",
@@ -133,8 +135,8 @@ fn a_start_that_happens_twice_counts_the_first_time() {
 }
 
 #[test]
-fn length_is_elapsed_time_whatever_the_clock_shows() {
-    check(&[
+fn window_length_is_elapsed_time_across_clock_changes() {
+    assert_first_openings(&[
         // A window of 5 hours from 23:00 ends at 05:00 in spring and at 03:00 in autumn.
         (
             "Europe/Berlin",
@@ -172,7 +174,7 @@ fn a_window_on_a_date_that_is_skipped_opens_when_the_clock_jumps_over_it() {
 }
 
 #[test]
-fn windows_run_over_midnight_the_week_the_month_and_the_year() {
+fn windows_span_day_week_month_and_year_boundaries() {
     let sunday = schedule([window(&[Weekday::Sunday], "23:00", hours(4), "UTC")]);
     assert!(sunday.contains(utc("2026-08-31T02:59:59Z")), "Sunday's window extends into Monday");
     assert!(!sunday.contains(utc("2026-08-31T03:00:00Z")));
@@ -180,7 +182,7 @@ fn windows_run_over_midnight_the_week_the_month_and_the_year() {
     let friday = schedule([window(&[Weekday::Friday], "22:00", hours(6), "UTC")]);
     assert!(!friday.contains(utc("2026-11-20T01:00:00Z")), "the night before Friday");
     assert!(friday.contains(utc("2026-11-21T01:00:00Z")), "the night after Friday");
-    check(&[
+    assert_first_openings(&[
         (
             "UTC",
             "23:30",
@@ -228,11 +230,15 @@ fn overlapping_and_adjoining_windows_are_one_opening() {
     ]);
     let expected = ("2026-11-20T02:00:00Z".to_owned(), "2026-11-20T06:30:00Z".to_owned());
     assert_eq!(openings(&chain, "2026-11-20T00:00:00Z", 1), std::slice::from_ref(&expected));
-    assert_eq!(openings(&chain, "2026-11-20T05:45:00Z", 1), [expected], "searching from inside the opening");
+    assert_eq!(
+        openings(&chain, "2026-11-20T05:45:00Z", 1),
+        [expected],
+        "searching from inside the opening"
+    );
 }
 
 #[test]
-fn windows_of_two_zones_may_meet() {
+fn windows_in_different_zones_merge_when_they_adjoin() {
     let both = schedule([
         window(&DAILY, "02:00", hours(1), "Europe/Berlin"),
         window(&DAILY, "02:00", hours(1), "UTC"),
@@ -245,25 +251,34 @@ fn windows_of_two_zones_may_meet() {
 }
 
 #[test]
-fn a_schedule_that_never_closes_says_so() {
+fn always_open_schedule_has_no_closing_time() {
     let always = schedule([window(&DAILY, "00:00", hours(24), "UTC")]);
-    assert_eq!(always.at(utc("2026-11-20T12:00:00Z"), 1.0), Opening::Open { closes: None });
+    assert_eq!(
+        always.status_at(utc("2026-11-20T12:00:00Z"), 1.0),
+        WindowStatus::Open { closes: None }
+    );
     let week = schedule([window(&[Weekday::Monday], "09:00", hours(7 * 24), "UTC")]);
-    assert_eq!(week.at(utc("2026-11-20T12:00:00Z"), 1.0), Opening::Open { closes: None });
+    assert_eq!(
+        week.status_at(utc("2026-11-20T12:00:00Z"), 1.0),
+        WindowStatus::Open { closes: None }
+    );
     let none = Schedule { spread: hours(4), ..Schedule::default() };
-    assert_eq!(none.at(utc("2026-11-20T12:00:00Z"), 1.0), Opening::Open { closes: None });
+    assert_eq!(
+        none.status_at(utc("2026-11-20T12:00:00Z"), 1.0),
+        WindowStatus::Open { closes: None }
+    );
 }
 
 #[test]
-fn twenty_four_hours_a_day_leave_a_gap_on_the_day_that_has_twenty_five() {
+fn daily_24_hour_window_leaves_a_gap_on_a_25_hour_day() {
     let daily = schedule([window(&DAILY, "00:00", hours(24), "Europe/Berlin")]);
-    let Opening::Open { closes } = daily.at(utc("2026-10-20T12:00:00Z"), 0.0) else {
+    let WindowStatus::Open { closes } = daily.status_at(utc("2026-10-20T12:00:00Z"), 0.0) else {
         panic!("closed in the middle of a day");
     };
     assert_eq!(closes, Some(utc("2026-10-25T22:00:00Z")));
     assert_eq!(
-        daily.at(utc("2026-10-25T22:30:00Z"), 0.0),
-        Opening::Closed { next: Some(utc("2026-10-25T23:00:00Z")) }
+        daily.status_at(utc("2026-10-25T22:30:00Z"), 0.0),
+        WindowStatus::Closed { next: Some(utc("2026-10-25T23:00:00Z")) }
     );
 }
 
@@ -273,20 +288,22 @@ fn a_freeze_closes_an_open_window_and_its_end_opens_one() {
     schedule.freezes = vec![freeze("2026-12-20", "2027-01-03", "Europe/Berlin")];
     let midnight = utc("2026-12-19T23:00:00Z");
     let now = utc("2026-12-19T22:00:00Z");
-    assert_eq!(schedule.at(now, 0.0), Opening::Open { closes: Some(midnight) });
-    let thaw = utc("2027-01-03T23:00:00Z");
-    let frozen =
-        Opening::Frozen { reason: "2026-12-20 to 2027-01-03".to_owned(), next: Some(thaw) };
-    assert_eq!(schedule.at(midnight, 0.0), frozen);
+    assert_eq!(schedule.status_at(now, 0.0), WindowStatus::Open { closes: Some(midnight) });
+    let freeze_end = utc("2027-01-03T23:00:00Z");
+    let frozen = WindowStatus::Frozen {
+        reason: "2026-12-20 to 2027-01-03".to_owned(),
+        next: Some(freeze_end),
+    };
+    assert_eq!(schedule.status_at(midnight, 0.0), frozen);
     assert!(!schedule.contains(utc("2026-12-25T22:00:00Z")));
-    assert_eq!(schedule.at(utc("2027-01-03T22:59:59Z"), 0.0), frozen);
+    assert_eq!(schedule.status_at(utc("2027-01-03T22:59:59Z"), 0.0), frozen);
     // The previous evening's window is still open, until 04:00.
     let closes = Some(utc("2027-01-04T03:00:00Z"));
-    assert_eq!(schedule.at(thaw, 0.0), Opening::Open { closes });
+    assert_eq!(schedule.status_at(freeze_end, 0.0), WindowStatus::Open { closes });
 }
 
 #[test]
-fn freezes_count_in_their_own_zone_and_join() {
+fn freezes_use_their_own_time_zone_and_merge() {
     let mut schedule = Schedule {
         freezes: vec![
             freeze("2026-12-24", "2026-12-24", "Asia/Tokyo"),
@@ -294,21 +311,25 @@ fn freezes_count_in_their_own_zone_and_join() {
         ],
         ..Schedule::default()
     };
-    let open = schedule.at(utc("2026-12-23T14:59:59Z"), 0.0);
-    assert_eq!(open, Opening::Open { closes: Some(utc("2026-12-23T15:00:00Z")) });
+    let open = schedule.status_at(utc("2026-12-23T14:59:59Z"), 0.0);
+    assert_eq!(open, WindowStatus::Open { closes: Some(utc("2026-12-23T15:00:00Z")) });
     let next = Some(utc("2026-12-26T15:00:00Z"));
     let reason = "2026-12-24 to 2026-12-24".to_owned();
-    assert_eq!(schedule.at(utc("2026-12-23T15:00:00Z"), 0.0), Opening::Frozen { reason, next });
+    assert_eq!(
+        schedule.status_at(utc("2026-12-23T15:00:00Z"), 0.0),
+        WindowStatus::Frozen { reason, next }
+    );
     // The spread also delays the first start after a freeze.
     schedule.spread = hours(2);
-    let Opening::Frozen { next, .. } = schedule.at(utc("2026-12-24T00:00:00Z"), 0.5) else {
+    let WindowStatus::Frozen { next, .. } = schedule.status_at(utc("2026-12-24T00:00:00Z"), 0.5)
+    else {
         panic!("not frozen on a frozen date");
     };
     assert_eq!(next, Some(utc("2026-12-26T16:00:00Z")));
 }
 
 #[test]
-fn a_freeze_over_a_clock_change_holds_whole_dates() {
+fn freeze_covers_entire_dates_across_a_clock_change() {
     // 23:01 to midnight happens twice in St. John's, so the frozen date returns for an hour.
     let once = Schedule {
         freezes: vec![freeze("2010-11-06", "2010-11-06", "America/St_Johns")],
@@ -320,49 +341,61 @@ fn a_freeze_over_a_clock_change_holds_whole_dates() {
 }
 
 #[test]
-fn each_node_begins_at_its_own_place_in_the_spread() {
+fn each_node_begins_at_its_own_position_in_the_spread() {
     let mut schedule = schedule([window(&DAILY, "02:00", hours(4), "UTC")]);
     schedule.spread = hours(1);
     schedule.min_remaining = minutes(30);
     let now = utc("2026-11-20T02:00:00Z");
     let closes = Some(utc("2026-11-20T06:00:00Z"));
-    let wait =
-        |next| Opening::OpenButWaiting { closes, why: NotYet::Spread, next: Some(utc(next)) };
-    assert_eq!(schedule.at(now, 0.0), Opening::Open { closes });
-    assert_eq!(schedule.at(now, 0.25), wait("2026-11-20T02:15:00Z"));
-    assert_eq!(schedule.at(now, 1.0), wait("2026-11-20T03:00:00Z"));
-    assert_eq!(schedule.at(utc("2026-11-20T02:15:00Z"), 0.25), Opening::Open { closes });
+    let wait = |next| WindowStatus::OpenButWaiting {
+        closes,
+        why: WindowWaitReason::Spread,
+        next: Some(utc(next)),
+    };
+    assert_eq!(schedule.status_at(now, 0.0), WindowStatus::Open { closes });
+    assert_eq!(schedule.status_at(now, 0.25), wait("2026-11-20T02:15:00Z"));
+    assert_eq!(schedule.status_at(now, 1.0), wait("2026-11-20T03:00:00Z"));
+    assert_eq!(
+        schedule.status_at(utc("2026-11-20T02:15:00Z"), 0.25),
+        WindowStatus::Open { closes }
+    );
     // Positions outside 0 to 1 are clamped.
-    assert_eq!(schedule.at(now, 7.0), schedule.at(now, 1.0));
-    assert_eq!(schedule.at(now, -7.0), schedule.at(now, 0.0));
-    assert_eq!(schedule.at(now, f64::NAN), schedule.at(now, 0.0));
+    assert_eq!(schedule.status_at(now, 7.0), schedule.status_at(now, 1.0));
+    assert_eq!(schedule.status_at(now, -7.0), schedule.status_at(now, 0.0));
+    assert_eq!(schedule.status_at(now, f64::NAN), schedule.status_at(now, 0.0));
     // The node's offset in the spread also applies to the next opening.
     let next = Some(utc("2026-11-21T02:15:00Z"));
-    assert_eq!(schedule.at(utc("2026-11-20T12:00:00Z"), 0.25), Opening::Closed { next });
+    assert_eq!(
+        schedule.status_at(utc("2026-11-20T12:00:00Z"), 0.25),
+        WindowStatus::Closed { next }
+    );
 }
 
 #[test]
-fn the_spread_never_reaches_into_the_time_that_must_remain() {
+fn spread_is_limited_so_that_min_remaining_is_left() {
     let mut schedule = schedule([window(&DAILY, "02:00", hours(2), "UTC")]);
     schedule.spread = hours(12);
     schedule.min_remaining = minutes(90);
-    let Opening::Closed { next } = schedule.at(utc("2026-11-20T00:00:00Z"), 1.0) else {
+    let WindowStatus::Closed { next } = schedule.status_at(utc("2026-11-20T00:00:00Z"), 1.0) else {
         panic!("not closed before the window's start time");
     };
     assert_eq!(next, Some(utc("2026-11-20T02:30:00Z")));
-    assert!(schedule.at(utc("2026-11-20T02:30:00Z"), 1.0).may_begin());
+    assert!(schedule.status_at(utc("2026-11-20T02:30:00Z"), 1.0).may_begin());
 }
 
 #[test]
-fn nothing_begins_when_too_little_is_left() {
+fn no_cycle_begins_with_less_than_min_remaining_left() {
     let mut schedule = schedule([window(&DAILY, "02:00", hours(1), "UTC")]);
     schedule.min_remaining = minutes(15);
-    assert!(schedule.at(utc("2026-11-20T02:45:00Z"), 0.0).may_begin(), "exactly min_remaining is enough");
+    assert!(
+        schedule.status_at(utc("2026-11-20T02:45:00Z"), 0.0).may_begin(),
+        "exactly min_remaining is enough"
+    );
     assert_eq!(
-        schedule.at(utc("2026-11-20T02:45:00.000000001Z"), 0.0),
-        Opening::OpenButWaiting {
+        schedule.status_at(utc("2026-11-20T02:45:00.000000001Z"), 0.0),
+        WindowStatus::OpenButWaiting {
             closes: Some(utc("2026-11-20T03:00:00Z")),
-            why: NotYet::TooShort,
+            why: WindowWaitReason::TooShort,
             next: Some(utc("2026-11-21T02:00:00Z")),
         }
     );
@@ -370,35 +403,40 @@ fn nothing_begins_when_too_little_is_left() {
 }
 
 #[test]
-fn an_opening_that_a_freeze_leaves_too_short_is_passed_over() {
+fn opening_cut_too_short_by_a_freeze_is_skipped() {
     let mut schedule = schedule([window(&DAILY, "23:50", hours(4), "UTC")]);
     schedule.min_remaining = minutes(15);
     schedule.freezes = vec![freeze("2026-11-21", "2026-11-22", "UTC")];
     let next = Some(utc("2026-11-23T00:00:00Z"));
-    assert_eq!(schedule.at(utc("2026-11-20T12:00:00Z"), 0.0), Opening::Closed { next });
+    assert_eq!(schedule.status_at(utc("2026-11-20T12:00:00Z"), 0.0), WindowStatus::Closed { next });
 }
 
 #[test]
-fn never_is_none() {
+fn next_start_is_none_if_no_usable_opening_is_found() {
     let frozen_for_years = Schedule {
         windows: vec![window(&DAILY, "02:00", hours(1), "UTC")],
         freezes: vec![freeze("2026-01-01", "2099-12-31", "UTC")],
         ..Schedule::default()
     };
-    let Opening::Frozen { next, .. } = frozen_for_years.at(utc("2026-06-01T00:00:00Z"), 0.0) else {
+    let WindowStatus::Frozen { next, .. } =
+        frozen_for_years.status_at(utc("2026-06-01T00:00:00Z"), 0.0)
+    else {
         panic!("not frozen");
     };
     assert_eq!(next, None);
     let mut too_short = schedule([window(&DAILY, "02:00", minutes(10), "UTC")]);
     too_short.min_remaining = minutes(15);
-    assert_eq!(too_short.at(utc("2026-06-01T00:00:00Z"), 0.0), Opening::Closed { next: None });
+    assert_eq!(
+        too_short.status_at(utc("2026-06-01T00:00:00Z"), 0.0),
+        WindowStatus::Closed { next: None }
+    );
 }
 
 #[test]
-fn both_ends_of_time_have_answers() {
+fn minimum_and_maximum_timestamps_are_handled() {
     let always = Schedule::default();
-    assert_eq!(always.at(Timestamp::MIN, 0.0), Opening::Open { closes: None });
-    assert_eq!(always.at(Timestamp::MAX, 0.0), Opening::Open { closes: None });
+    assert_eq!(always.status_at(Timestamp::MIN, 0.0), WindowStatus::Open { closes: None });
+    assert_eq!(always.status_at(Timestamp::MAX, 0.0), WindowStatus::Open { closes: None });
     for name in ["UTC", "Pacific/Kiritimati", "Pacific/Pago_Pago", "Europe/Berlin"] {
         let mut schedule = schedule([window(&DAILY, "00:00", hours(7 * 24), name)]);
         schedule.freezes = vec![
@@ -406,12 +444,12 @@ fn both_ends_of_time_have_answers() {
             freeze("9999-12-31", "9999-12-31", name),
         ];
         assert!(!schedule.contains(Timestamp::MIN), "{name}: frozen from the beginning");
-        let _answer = schedule.at(Timestamp::MAX, 1.0);
+        let _status = schedule.status_at(Timestamp::MAX, 1.0);
     }
 }
 
 #[test]
-fn people_think_of_an_instant_in_the_zone_of_the_window_it_is_in() {
+fn zone_at_prefers_the_zone_of_the_window_that_contains_the_instant() {
     let both = schedule([
         window(&DAILY, "02:00", hours(1), "Europe/Berlin"),
         window(&DAILY, "12:00", hours(1), "America/New_York"),
@@ -421,11 +459,11 @@ fn people_think_of_an_instant_in_the_zone_of_the_window_it_is_in() {
     assert_eq!(zone_at("2026-11-20T01:30:00Z"), Some(zone("Europe/Berlin")));
     assert_eq!(zone_at("2026-11-20T08:00:00Z"), Some(zone("Europe/Berlin")));
     assert_eq!(Schedule::default().zone_at(utc("2026-11-20T08:00:00Z")), None);
-    assert_eq!(clock("02:00"), both.windows[0].start);
+    assert_eq!(time_of_day("02:00"), both.windows[0].start);
 }
 
 /// Returns the opening and closing times of the next `count` openings of `window`, from `from` on.
-fn next(window: Window, from: &str, count: usize) -> Vec<(Timestamp, Timestamp)> {
+fn next_openings(window: Window, from: &str, count: usize) -> Vec<(Timestamp, Timestamp)> {
     let schedule = schedule([window]);
     let spans = schedule.openings(utc(from)).take(count);
     spans.map(|span| (span.opens.unwrap(), span.closes.unwrap())).collect()
@@ -435,33 +473,36 @@ fn next(window: Window, from: &str, count: usize) -> Vec<(Timestamp, Timestamp)>
 fn a_window_may_open_once_a_month() {
     let mut window = window(&[], "02:00", hours(4), "UTC");
     let opens = |window: &Window, from: &str| {
-        next(window.clone(), from, 3).iter().map(|(opens, _)| opens.to_string()).collect::<Vec<_>>()
+        next_openings(window.clone(), from, 3)
+            .iter()
+            .map(|(opens, _)| opens.to_string())
+            .collect::<Vec<_>>()
     };
-    window.monthly = vec![Monthly { which: 2, day: Weekday::Tuesday }];
+    window.monthly = vec![MonthlyWeekday { nth: 2, day: Weekday::Tuesday }];
     let expected = ["2026-10-13T02:00:00Z", "2026-11-10T02:00:00Z", "2026-12-08T02:00:00Z"];
     assert_eq!(opens(&window, "2026-09-08T06:00:00Z"), expected);
-    window.monthly = vec![Monthly { which: -1, day: Weekday::Friday }];
+    window.monthly = vec![MonthlyWeekday { nth: -1, day: Weekday::Friday }];
     let expected = ["2026-10-30T02:00:00Z", "2026-11-27T02:00:00Z", "2026-12-25T02:00:00Z"];
     assert_eq!(opens(&window, "2026-10-01T00:00:00Z"), expected);
     // Months with five Mondays can be several months apart.
-    window.monthly = vec![Monthly { which: 5, day: Weekday::Monday }];
+    window.monthly = vec![MonthlyWeekday { nth: 5, day: Weekday::Monday }];
     let expected = ["2026-11-30T02:00:00Z", "2027-03-29T02:00:00Z", "2027-05-31T02:00:00Z"];
     assert_eq!(opens(&window, "2026-09-01T00:00:00Z"), expected);
 }
 
 #[test]
-fn a_window_may_end_at_a_clock_time_whatever_the_clocks_do_before() {
+fn window_with_an_end_time_closes_at_that_local_time_across_clock_changes() {
     let mut window = window(&DAILY, "23:00", hours(5), "Europe/Berlin");
-    window.end = Some(clock("04:00"));
+    window.end = Some(time_of_day("04:00"));
     for (from, opens, closes) in [
         ("2026-06-01T12:00:00Z", "2026-06-01T21:00:00Z", "2026-06-02T02:00:00Z"),
         ("2026-03-28T12:00:00Z", "2026-03-28T22:00:00Z", "2026-03-29T02:00:00Z"),
         ("2026-10-24T12:00:00Z", "2026-10-24T21:00:00Z", "2026-10-25T03:00:00Z"),
     ] {
-        assert_eq!(next(window.clone(), from, 1), [(utc(opens), utc(closes))]);
+        assert_eq!(next_openings(window.clone(), from, 1), [(utc(opens), utc(closes))]);
     }
     // On 29 March the clock skips 02:15 to 02:45, so the window does not open that day.
-    (window.start, window.end) = (clock("02:15"), Some(clock("02:45")));
-    let found = next(window, "2026-03-29T00:00:00Z", 1);
+    (window.start, window.end) = (time_of_day("02:15"), Some(time_of_day("02:45")));
+    let found = next_openings(window, "2026-03-29T00:00:00Z", 1);
     assert_eq!(found, [(utc("2026-03-30T00:15:00Z"), utc("2026-03-30T00:45:00Z"))]);
 }

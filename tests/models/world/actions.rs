@@ -5,144 +5,150 @@ use std::rc::Rc;
 
 use lockkeeper_core::{
     cycle::{
-        event::{Ask, Event},
-        state::{Cause, Phase},
+        event::{AdminRequest, Event},
+        state::{FailureCause, Phase},
     },
     lock::semaphore::Holder,
 };
 use support::builders::{self, NIGHT, NOON};
 
-use super::{Action, Outcomes, Setup, World, name, violation};
-use crate::normal;
+use super::{Action, ModelResult, World, WorldConfig, node_name, violation};
+use crate::normalize;
 
 impl World {
     /// Performs `action` and checks the fleet-wide invariants. Returns `Ok(false)` if the action is
     /// not possible in this world.
-    pub fn act(&mut self, setup: &Setup, action: Action) -> Outcomes<bool> {
-        let happened = self.happens(setup, action)?;
+    pub fn try_action(&mut self, setup: &WorldConfig, action: Action) -> ModelResult<bool> {
+        let happened = self.dispatch_action(setup, action)?;
         if happened {
-            self.lowered &= self.slots.holders.len() > self.slots.max as usize;
-            self.keeps_promises(setup)?;
+            self.max_below_holders &= self.slots.holders.len() > self.slots.max as usize;
+            self.check_fleet_invariants(setup)?;
         }
         Ok(happened)
     }
 
-    pub(super) fn happens(&mut self, setup: &Setup, action: Action) -> Outcomes<bool> {
+    pub(super) fn dispatch_action(
+        &mut self,
+        setup: &WorldConfig,
+        action: Action,
+    ) -> ModelResult<bool> {
         match action {
-            Action::Start(n) => return self.start(setup, n),
-            Action::Carry(n, id) => return self.carry(setup, n, id),
-            Action::Spoil(n, id, how) => return Ok(self.spoil(setup, n, id, how)),
-            Action::Deliver(n, id) => return self.deliver(setup, n, id, 0),
-            Action::DeliverLate(n, id) => return self.deliver(setup, n, id, normal::LATE),
-            Action::Deadline(n) => return self.tick(setup, n, normal::DEADLINE),
-            Action::Advance(millis) => return self.advance(setup, millis),
-            Action::SetWall(by) => self.wall += by,
+            Action::Start(n) => return self.start_agent(setup, n),
+            Action::Execute(n, id) => return self.execute_effect(setup, n, id),
+            Action::InjectFault(n, id, how) => return Ok(self.inject_fault(setup, n, id, how)),
+            Action::Deliver(n, id) => return self.deliver_outcome(setup, n, id, 0),
+            Action::DeliverLate(n, id) => {
+                return self.deliver_outcome(setup, n, id, normalize::BEYOND_ALL_TIMEOUTS);
+            }
+            Action::Deadline(n) => return self.tick(setup, n, normalize::DEADLINE),
+            Action::Advance(millis) => return self.advance_time(setup, millis),
+            Action::ShiftWallClock(by) => self.wall += by,
             Action::Crash(n) => return Ok(self.crash(setup, n)),
             Action::PowerCut(n) => {
-                let held = self.nodes[n].agent.state.phase.held().is_some();
-                let down = held && self.nodes[n].agent.state.phase.service() == "down";
-                self.machine(n).down |= down;
-                self.boots(setup, n);
+                let held = self.nodes[n].agent.state.phase.job_holding_slot().is_some();
+                let down = held && self.nodes[n].agent.state.phase.service_status() == "down";
+                self.machine_mut(n).down |= down;
+                self.boot_node(setup, n);
             }
             Action::Reboot(n) => return self.reboot(setup, n),
-            Action::SoftReboot(n, helped) => return self.soft_reboot(setup, n, helped),
+            Action::SoftReboot(n, effective) => return self.soft_reboot(setup, n, effective),
             Action::RebootLost(n) => {
-                return Ok(std::mem::take(&mut self.machine(n).reboot_pending));
+                return Ok(std::mem::take(&mut self.machine_mut(n).reboot_pending));
             }
             Action::DownloadEnds(n) => {
                 return Ok(
-                    self.nodes[n].machine.download.is_some() && self.machine(n).end_download()
+                    self.nodes[n].machine.download.is_some() && self.machine_mut(n).end_download()
                 );
             }
-            Action::UnitEnds(n, well) => {
-                let running = self.nodes[n].machine.busy();
-                if self.machine(n).unit_ends(&setup.releases, well) {
-                    self.boots(setup, n);
+            Action::UnitEnds(n, success) => {
+                let running = self.nodes[n].machine.is_busy();
+                if self.machine_mut(n).finish_unit(&setup.releases, success) {
+                    self.boot_node(setup, n);
                 }
                 return Ok(running);
             }
-            Action::Sicken(n) => {
-                let machine = self.machine(n);
-                return Ok(machine.down && !std::mem::replace(&mut machine.sick, true));
+            Action::BecomeUnhealthy(n) => {
+                let machine = self.machine_mut(n);
+                return Ok(machine.down && !std::mem::replace(&mut machine.unhealthy, true));
             }
-            Action::Recover(n) => return Ok(std::mem::take(&mut self.machine(n).sick)),
-            Action::Expire(n) => {
+            Action::Recover(n) => return Ok(std::mem::take(&mut self.machine_mut(n).unhealthy)),
+            Action::ExpireTicket(n) => {
                 let dead = !self.nodes[n].agent.alive;
                 let before = self.queue.len();
                 self.queue.retain(|waiter| !dead || *waiter != n);
                 return Ok(self.queue.len() < before);
             }
-            Action::Window(open) => {
+            Action::SetWindowOpen(open) => {
                 let wall = if open { NIGHT } else { NOON };
                 return Ok(std::mem::replace(&mut self.wall, wall) != wall);
             }
-            Action::Policy(policy) => return self.replace_policy(setup, policy),
-            Action::Ask(n, ask) => return self.ask(setup, n, ask),
+            Action::SetPolicy(policy) => return self.replace_policy(setup, policy),
+            Action::AdminRequest(n, ask) => return self.send_admin_request(setup, n, ask),
             Action::Unlock(n) => return Ok(self.unlock(n)),
             Action::Lock(n) => return Ok(self.lock(setup, n)),
             Action::Halt => {
                 let halted = self.slots.halt.is_some();
-                self.slots.halt.get_or_insert_with(normal::halt);
+                self.slots.halt.get_or_insert_with(normalize::canonical_halt);
                 return Ok(!halted);
             }
             Action::Resume => {
-                self.interfered |= self.slots.halt.is_some();
+                self.admin_intervened |= self.slots.halt.is_some();
                 self.slots.more_halts.clear();
                 return Ok(self.slots.halt.take().is_some());
             }
             Action::SetMax(max) => {
-                let other = self.slots.max != max;
+                let changed = self.slots.max != max;
                 self.slots = self.slots.with_max(max).unwrap();
-                self.most = self.most.max(max);
-                self.lowered = self.slots.holders.len() > max as usize;
-                return Ok(other);
+                self.highest_max = self.highest_max.max(max);
+                self.max_below_holders = self.slots.holders.len() > max as usize;
+                return Ok(changed);
             }
-            Action::Mend(n) => self.fix(setup, n),
-            Action::Store(up) => return Ok(std::mem::replace(&mut self.store_up, up) != up),
+            Action::Fix(n) => self.fix(setup, n),
+            Action::SetStoreUp(up) => return Ok(std::mem::replace(&mut self.store_up, up) != up),
             Action::Publish => {
-                let more = (self.channel as usize) < setup.releases.len();
-                self.channel += u32::from(more);
+                let more = (self.newest_version as usize) < setup.releases.len();
+                self.newest_version += u32::from(more);
                 return Ok(more);
             }
         }
         Ok(true)
     }
 
-    pub(super) fn start(&mut self, setup: &Setup, n: usize) -> Outcomes<bool> {
-        if self.nodes[n].agent.alive || self.nodes[n].machine.updating {
+    pub(super) fn start_agent(&mut self, setup: &WorldConfig, n: usize) -> ModelResult<bool> {
+        if self.nodes[n].agent.alive || self.nodes[n].machine.in_update_boot {
             return Ok(false);
         }
         let (now, policy) = (self.now(n), self.policy(setup, n));
         let boot = self.nodes[n].machine.boot_id();
         let before = self.nodes[n].agent.state.clone();
-        let step = (setup.rules.resume)((*before).clone(), &boot, policy, now);
-        self.node(n).agent.alive = true;
-        self.take_step(setup, n, now, &before, step, before.boot_id != boot)?;
+        let step = (setup.implementation.resume)((*before).clone(), &boot, policy, now);
+        self.node_mut(n).agent.alive = true;
+        self.commit_step(setup, n, now, &before, step, before.boot_id != boot)?;
         Ok(true)
     }
 
-    pub(super) fn boots(&mut self, setup: &Setup, n: usize) {
+    pub(super) fn boot_node(&mut self, setup: &WorldConfig, n: usize) {
         self.crash(setup, n);
-        self.machine(n).boots(&setup.releases);
+        self.machine_mut(n).start_next_boot(&setup.releases);
         if !setup.finite {
             self.wall += 10;
         }
         if setup.finite {
-            normal::boot(self.node(n));
+            normalize::normalize_boot_numbers(self.node_mut(n));
         }
     }
 
     /// Kills the agent, so that only its state file remains. Returns false if it was not running.
-    pub(super) fn crash(&mut self, setup: &Setup, n: usize) -> bool {
+    pub(super) fn crash(&mut self, setup: &WorldConfig, n: usize) -> bool {
         if !self.nodes[n].agent.alive {
             return false;
         }
-        self.node(n).abandon_downloads(setup);
-        let agent = &mut self.node(n).agent;
+        self.node_mut(n).abandon_downloads(setup);
+        let agent = &mut self.node_mut(n).agent;
         agent.alive = false;
-        agent.flight.clear();
+        agent.in_flight.clear();
         if setup.finite {
-            normal::dead(Rc::make_mut(&mut agent.state));
+            normalize::normalize_after_crash(Rc::make_mut(&mut agent.state));
         } else {
             let file = serde_json::to_string_pretty(&*agent.state).unwrap();
             agent.state = Rc::new(serde_json::from_str(&file).unwrap());
@@ -150,76 +156,87 @@ impl World {
         true
     }
 
-    pub(super) fn reboot(&mut self, setup: &Setup, n: usize) -> Outcomes<bool> {
-        if !self.reboot_comes(n)? {
+    pub(super) fn reboot(&mut self, setup: &WorldConfig, n: usize) -> ModelResult<bool> {
+        if !self.can_reboot_now(n)? {
             return Ok(false);
         }
         let node = &self.nodes[n];
-        let asked = node.agent.state.phase.held().is_some_and(|job| job.always_reboot);
-        let machine = self.machine(n);
+        let is_requested =
+            node.agent.state.phase.job_holding_slot().is_some_and(|job| job.always_reboot);
+        let machine = self.machine_mut(n);
         machine.down = true;
-        machine.asked &= !asked;
-        self.boots(setup, n);
+        machine.reboot_requested &= !is_requested;
+        self.boot_node(setup, n);
         Ok(true)
     }
 
     /// Returns whether an accepted reboot can happen now. Fails if the agent does not expect the
     /// reboot, or if there is no reason for it.
-    fn reboot_comes(&self, n: usize) -> Outcomes<bool> {
+    fn can_reboot_now(&self, n: usize) -> ModelResult<bool> {
         let node = &self.nodes[n];
         // A shutdown waits for the apply and rollback units.
-        if !node.machine.reboot_pending || node.machine.busy() {
+        if !node.machine.reboot_pending || node.machine.is_busy() {
             return Ok(false);
         }
         let boot = node.machine.boot_id();
         let awaited = match &node.agent.state.phase {
             Phase::Rebooting { boot: leaving, .. } => *leaving == boot,
-            Phase::Failed { cause: Cause::Reboot, .. } => true,
+            Phase::Failed { cause: FailureCause::Reboot, .. } => true,
             _ => false,
         };
         if !awaited {
-            let phase = node.agent.state.phase.word();
-            return violation(format!("{} reboots in {phase}", name(n)));
+            let phase = node.agent.state.phase.name();
+            return violation(format!("{} reboots in {phase}", node_name(n)));
         }
-        let updates = node.agent.state.phase.held().is_some_and(|job| job.at_boot);
-        if !node.machine.needs_reboot && !node.machine.asked && !updates {
-            return violation(format!("{} reboots for no reason", name(n)));
+        let updates = node.agent.state.phase.job_holding_slot().is_some_and(|job| job.at_boot);
+        if !node.machine.needs_reboot && !node.machine.reboot_requested && !updates {
+            return violation(format!("{} reboots for no reason", node_name(n)));
         }
         Ok(true)
     }
 
     /// Performs a pending reboot as a soft reboot, if possible. A soft reboot satisfies neither an
     /// admin's reboot request nor an installation scheduled for the next boot.
-    pub(super) fn soft_reboot(&mut self, setup: &Setup, n: usize, helped: bool) -> Outcomes<bool> {
+    pub(super) fn soft_reboot(
+        &mut self,
+        setup: &WorldConfig,
+        n: usize,
+        effective: bool,
+    ) -> ModelResult<bool> {
         let node = &self.nodes[n];
-        let job = node.agent.state.phase.held();
+        let job = node.agent.state.phase.job_holding_slot();
         let full = job.is_none_or(|job| job.at_boot || job.always_reboot);
-        if full || node.machine.trying || !node.machine.needs_reboot || !self.reboot_comes(n)? {
+        if full || node.machine.on_trial || !node.machine.needs_reboot || !self.can_reboot_now(n)? {
             return Ok(false);
         }
         self.crash(setup, n);
-        let machine = self.machine(n);
+        let machine = self.machine_mut(n);
         machine.down = true;
-        machine.boots_softly(helped);
+        machine.soft_reboot(effective);
         Ok(true)
     }
 
-    pub(super) fn tick(&mut self, setup: &Setup, n: usize, later: u64) -> Outcomes<bool> {
+    pub(super) fn tick(
+        &mut self,
+        setup: &WorldConfig,
+        n: usize,
+        delay_millis: u64,
+    ) -> ModelResult<bool> {
         if !self.nodes[n].agent.alive {
             return Ok(false);
         }
         let mut now = self.now(n);
-        now.mono.0 += later;
-        self.feed(setup, n, now, Event::Tick)?;
+        now.mono.0 += delay_millis;
+        self.send_event(setup, n, now, Event::Tick)?;
         Ok(true)
     }
 
-    pub(super) fn advance(&mut self, setup: &Setup, millis: u64) -> Outcomes<bool> {
+    pub(super) fn advance_time(&mut self, setup: &WorldConfig, millis: u64) -> ModelResult<bool> {
         self.wall += i64::try_from(millis / 1000).unwrap();
         for n in 0..self.nodes.len() {
             let wakeup =
                 lockkeeper_core::cycle::step::next_wakeup(&self.nodes[n].agent.state, self.now(n));
-            self.machine(n).mono += millis;
+            self.machine_mut(n).mono += millis;
             if wakeup <= self.now(n).mono {
                 self.tick(setup, n, 0)?;
             }
@@ -227,66 +244,78 @@ impl World {
         Ok(true)
     }
 
-    pub(super) fn replace_policy(&mut self, setup: &Setup, policy: usize) -> Outcomes<bool> {
+    pub(super) fn replace_policy(
+        &mut self,
+        setup: &WorldConfig,
+        policy: usize,
+    ) -> ModelResult<bool> {
         if std::mem::replace(&mut self.policy, policy) == policy {
             return Ok(false);
         }
         for n in 0..self.nodes.len() {
             if self.nodes[n].agent.alive {
-                self.feed(setup, n, self.now(n), Event::PolicyChanged)?;
+                self.send_event(setup, n, self.now(n), Event::PolicyChanged)?;
             }
         }
         Ok(true)
     }
 
-    pub(super) fn ask(&mut self, setup: &Setup, n: usize, ask: Ask) -> Outcomes<bool> {
+    pub(super) fn send_admin_request(
+        &mut self,
+        setup: &WorldConfig,
+        n: usize,
+        ask: AdminRequest,
+    ) -> ModelResult<bool> {
         if !self.nodes[n].agent.alive {
             return Ok(false);
         }
-        let taken = self.feed(setup, n, self.now(n), Event::Ask(ask))?;
-        let wish = self.nodes[n].agent.state.request.is_some();
-        let machine = self.machine(n);
+        let accepted = self.send_event(setup, n, self.now(n), Event::Admin(ask))?;
+        let has_request = self.nodes[n].agent.state.request.is_some();
+        let machine = self.machine_mut(n);
         match ask {
-            Ask::Check | Ask::Apply => {}
-            Ask::Reboot { .. } | Ask::Rehearse { .. } if taken => {
-                (machine.asked, machine.wish) = (true, true);
+            AdminRequest::Check | AdminRequest::Apply => {}
+            AdminRequest::Reboot { .. } | AdminRequest::Rehearse { .. } if accepted => {
+                (machine.reboot_requested, machine.awaits_requested_boot) = (true, true);
             }
-            Ask::Reboot { .. } | Ask::Rehearse { .. } => {}
-            Ask::Cancel => {
-                (machine.asked, machine.wish) = (machine.asked && wish, machine.wish && wish);
+            AdminRequest::Reboot { .. } | AdminRequest::Rehearse { .. } => {}
+            AdminRequest::Cancel => {
+                (machine.reboot_requested, machine.awaits_requested_boot) = (
+                    machine.reboot_requested && has_request,
+                    machine.awaits_requested_boot && has_request,
+                );
             }
         }
         Ok(true)
     }
 
     pub(super) fn unlock(&mut self, n: usize) -> bool {
-        let (locked, held) = (self.slots.holder(&name(n)).is_some(), self.holds(n));
-        self.machine(n).forced |= held;
-        self.interfered |= held;
-        self.slots = self.slots.without(&name(n));
+        let (locked, held) = (self.slots.holder(&node_name(n)).is_some(), self.holds_slot(n));
+        self.machine_mut(n).force_unlocked |= held;
+        self.admin_intervened |= held;
+        self.slots = self.slots.without_holder(&node_name(n));
         locked
     }
 
-    pub(super) fn lock(&mut self, setup: &Setup, n: usize) -> bool {
+    pub(super) fn lock(&mut self, setup: &WorldConfig, n: usize) -> bool {
         let mut claim = self.claim(n);
         claim.nonce.clear();
-        match (setup.rules.admit)(&self.slots, &claim) {
+        match (setup.implementation.admit)(&self.slots, &claim) {
             Ok(slots) => std::mem::replace(&mut self.slots, slots) != self.slots,
             Err(_) => false,
         }
     }
 
-    pub(super) fn fix(&mut self, setup: &Setup, n: usize) {
+    pub(super) fn fix(&mut self, setup: &WorldConfig, n: usize) {
         let phase = self.nodes[n].agent.state.phase.clone();
         let Phase::Failed { job, cause, .. } = &phase else { return };
-        self.machine(n).fix(&setup.releases, job.plan.as_ref());
-        self.machine(n).reboot_pending |= *cause == Cause::Reboot;
+        self.machine_mut(n).fix(&setup.releases, job.plan.as_ref());
+        self.machine_mut(n).reboot_pending |= *cause == FailureCause::Reboot;
     }
 
     pub(super) fn claim(&self, n: usize) -> Holder {
         Holder {
-            node: name(n),
-            name: name(n),
+            node: node_name(n),
+            name: node_name(n),
             nonce: self.nodes[n].agent.state.nonce.clone(),
             since: builders::wall(NIGHT),
             reason: String::new(),

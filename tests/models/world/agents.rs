@@ -8,85 +8,92 @@ use lockkeeper_core::{
         effect::Effect,
         event::Event,
         invariants,
-        state::{Phase, State, Task},
+        state::{Phase, PhaseTask, State},
         step::Step,
     },
     time::Now,
 };
-use support::builders::{self, is_supply};
+use support::builders::{self, is_preparation};
 
-use super::{Flight, Node, Outcomes, Setup, Violation, World, name, violation};
-use crate::{machine::version, normal};
+use super::{
+    InFlightEffect, ModelResult, Node, Violation, World, WorldConfig, node_name, violation,
+};
+use crate::{machine::version_of_plan, normalize};
 
 impl Node {
     /// Drops the agent's outstanding calls to check for and stage updates. The executor continues
     /// their downloads.
-    pub(super) fn abandon_downloads(&mut self, setup: &Setup) {
-        let unanswered = |flight: &mut Flight| is_supply(&flight.effect) && flight.answer.is_none();
-        for flight in self.agent.flight.extract_if(.., unanswered) {
-            self.machine.abandon(&setup.releases, &flight.effect);
+    pub(super) fn abandon_downloads(&mut self, setup: &WorldConfig) {
+        let unanswered = |flight: &mut InFlightEffect| {
+            is_preparation(&flight.effect) && flight.outcome.is_none()
+        };
+        for flight in self.agent.in_flight.extract_if(.., unanswered) {
+            self.machine.abandon_download(&setup.releases, &flight.effect);
         }
     }
 }
 
 impl World {
     /// Passes an event to the agent of node `n`. Returns false if the agent ignored it.
-    pub(super) fn feed(
+    pub(super) fn send_event(
         &mut self,
-        setup: &Setup,
+        setup: &WorldConfig,
         n: usize,
         now: Now,
         event: Event,
-    ) -> Outcomes<bool> {
+    ) -> ModelResult<bool> {
         let before = self.nodes[n].agent.state.clone();
-        let answered = builders::answers(&before, &event);
-        let step = (setup.rules.step)(&before, self.policy(setup, n), now, event);
-        let taken = step.ignored.is_none();
-        self.take_step(setup, n, now, &before, step, answered)?;
-        Ok(taken)
+        let answered = builders::completes_running_effect(&before, &event);
+        let step = (setup.implementation.step)(&before, self.policy(setup, n), now, event);
+        let accepted = step.ignored.is_none();
+        self.commit_step(setup, n, now, &before, step, answered)?;
+        Ok(accepted)
     }
 
     /// Checks the invariants of a step, saves its new state, and starts its effects.
-    pub(super) fn take_step(
+    pub(super) fn commit_step(
         &mut self,
-        setup: &Setup,
+        setup: &WorldConfig,
         n: usize,
         now: Now,
         before: &State,
         step: Step,
         answered: bool,
-    ) -> Outcomes<()> {
+    ) -> ModelResult<()> {
         let policy = self.policy(setup, n);
-        invariants::step_keeps_promises(before, &step, policy, now, answered)
-            .map_err(|broken| Violation(format!("{}: {broken}", name(n))))?;
-        (setup.audit)(&step, policy, now).map_err(Violation)?;
+        invariants::check_step_invariants(before, &step, policy, now, answered)
+            .map_err(|broken| Violation(format!("{}: {broken}", node_name(n))))?;
+        (setup.check_step)(&step, policy, now).map_err(Violation)?;
         let finite = setup.finite;
-        let node = self.node(n);
+        let node = self.node_mut(n);
         for (id, effect) in step.effects {
-            if is_supply(&effect) || !step.state.may_check() {
+            if is_preparation(&effect) || !step.state.may_check() {
                 node.abandon_downloads(setup);
             }
             let agent = &mut node.agent;
-            if let (Effect::Apply(plan), Phase::Applying { orders: 1, .. }) =
+            if let (Effect::Apply(plan), Phase::Applying { attempts: 1, .. }) =
                 (&effect, &step.state.phase)
-                && node.machine.installed >= version(&setup.releases, plan)
+                && node.machine.installed >= version_of_plan(&setup.releases, plan)
             {
-                return violation(format!("{} applies {plan} again", name(n)));
+                return violation(format!("{} applies {plan} again", node_name(n)));
             }
             // A new effect cancels earlier effects of the same kind: update preparation, or cycle.
-            agent.flight.retain(|f| is_supply(&f.effect) != is_supply(&effect));
-            agent.flight.push(Flight { id, effect, answer: None });
+            agent.in_flight.retain(|f| is_preparation(&f.effect) != is_preparation(&effect));
+            agent.in_flight.push(InFlightEffect { id, effect, outcome: None });
         }
         let mut state = step.state;
         if finite {
-            normal::node(node, &mut state, setup.supply, now.mono);
+            normalize::normalize_node(node, &mut state, setup.checks_enabled, now.mono);
         }
         node.agent.state = Rc::new(state);
         let agent = &node.agent;
-        if let Task::Running { id, .. } = agent.state.task
-            && !agent.flight.iter().any(|flight| flight.id == id)
+        if let PhaseTask::Running { id, .. } = agent.state.task
+            && !agent.in_flight.iter().any(|flight| flight.id == id)
         {
-            return violation(format!("{} waits for an effect that is not in flight", name(n)));
+            return violation(format!(
+                "{} waits for an effect that is not in flight",
+                node_name(n)
+            ));
         }
         Ok(())
     }

@@ -2,156 +2,168 @@
 
 use lockkeeper_core::{
     cycle::{
-        blocker::{Blocker, Kind},
+        blocker::{Blocker, BlockerKind},
         effect::{Effect, EffectId},
-        event::{Again, Event, Outcome},
+        event::{EffectOutcome, Event, RecheckHint},
     },
-    lock::semaphore::Refusal,
+    lock::semaphore::SemaphoreRefusal,
     workloads::health::Evidence,
 };
-use support::builders::CHOICE;
+use support::builders::SELECTION_RULES_ID;
 
-use super::{Flight, Outcomes, Setup, Spoil, World, name, violation};
+use super::{EffectFault, InFlightEffect, ModelResult, World, WorldConfig, node_name, violation};
 use crate::{
-    machine::{version, version_installed},
-    normal,
+    machine::{release_by_version, version_of_plan},
+    normalize,
 };
 
 impl World {
-    pub(super) fn flight(&self, n: usize, id: EffectId) -> Option<&Flight> {
-        self.nodes[n].agent.flight.iter().find(|flight| flight.id == id)
+    pub(super) fn find_in_flight(&self, n: usize, id: EffectId) -> Option<&InFlightEffect> {
+        self.nodes[n].agent.in_flight.iter().find(|flight| flight.id == id)
     }
 
-    pub(super) fn answer(&mut self, n: usize, id: EffectId, outcome: Outcome) {
-        let flight = &mut self.node(n).agent.flight;
+    pub(super) fn set_outcome(&mut self, n: usize, id: EffectId, outcome: EffectOutcome) {
+        let flight = &mut self.node_mut(n).agent.in_flight;
         if let Some(flight) = flight.iter_mut().find(|flight| flight.id == id) {
-            flight.answer = Some(outcome);
+            flight.outcome = Some(outcome);
         }
     }
 
     /// Executes an in-flight effect. Returns false if it cannot make progress now.
-    pub(super) fn carry(&mut self, setup: &Setup, n: usize, id: EffectId) -> Outcomes<bool> {
-        let Some(Flight { effect, answer: None, .. }) = self.flight(n, id).cloned() else {
+    pub(super) fn execute_effect(
+        &mut self,
+        setup: &WorldConfig,
+        n: usize,
+        id: EffectId,
+    ) -> ModelResult<bool> {
+        let Some(InFlightEffect { effect, outcome: None, .. }) =
+            self.find_in_flight(n, id).cloned()
+        else {
             return Ok(false);
         };
-        let stored = matches!(
+        let needs_store = matches!(
             effect,
             Effect::AcquireSlot { .. } | Effect::LeaveQueue | Effect::Release | Effect::Halt(_)
         );
-        if (stored && !self.store_up) || self.waits_for_download(setup, n, &effect)? {
+        if (needs_store && !self.store_up) || self.waits_for_download(setup, n, &effect)? {
             return Ok(false);
         }
         let outcome = match &effect {
-            Effect::Check => Some(self.check(setup, n)),
+            Effect::Check => Some(self.check_for_updates(setup, n)),
             Effect::Probe | Effect::Preflight => Some(self.probe(setup, n)),
-            Effect::AcquireSlot { .. } => return Ok(self.acquire(setup, n, id)),
+            Effect::AcquireSlot { .. } => return Ok(self.acquire_slot(setup, n, id)),
             Effect::LeaveQueue => {
                 self.queue.retain(|waiter| *waiter != n);
-                let held = (setup.rules.held)(self.holds(n));
-                self.machine(n).forced &= held;
-                Some(Outcome::LeftQueue { held })
+                let held = (setup.implementation.report_held)(self.holds_slot(n));
+                self.machine_mut(n).force_unlocked &= held;
+                Some(EffectOutcome::LeftQueue { held })
             }
             Effect::Release => {
-                if self.holds(n) {
-                    self.slots = self.slots.without(&name(n));
+                if self.holds_slot(n) {
+                    self.slots = self.slots.without_holder(&node_name(n));
                 }
-                self.machine(n).forced = false;
-                self.machine(n).draining = false;
-                Some(Outcome::Released)
+                self.machine_mut(n).force_unlocked = false;
+                self.machine_mut(n).draining = false;
+                Some(EffectOutcome::Released)
             }
             Effect::Halt(halt) => {
-                let halt = if setup.finite { normal::halt() } else { halt.clone() };
-                self.slots = self.slots.halted(halt);
-                Some(Outcome::Halted)
+                let halt = if setup.finite { normalize::canonical_halt() } else { halt.clone() };
+                self.slots = self.slots.with_halt(halt);
+                Some(EffectOutcome::Halted)
             }
             // Only one apply or rollback unit runs at a time, so wait until the running one ends.
-            Effect::Apply(_) | Effect::Finish(_) | Effect::Undo(_)
-                if self.nodes[n].machine.busy() =>
+            Effect::Apply(_) | Effect::FinishApplyAtBoot(_) | Effect::RollBack(_)
+                if self.nodes[n].machine.is_busy() =>
             {
                 return Ok(false);
             }
-            local => self.machine(n).carry_out(&setup.releases, local),
+            local => self.machine_mut(n).execute_local_effect(&setup.releases, local),
         };
         if let Some(outcome) = outcome {
-            self.answer(n, id, outcome);
+            self.set_outcome(n, id, outcome);
         }
         Ok(true)
     }
 
     /// Models the executor's lock: `effect` waits for a running download (returns true), cancels
     /// the download, or does not need the lock.
-    fn waits_for_download(&mut self, setup: &Setup, n: usize, effect: &Effect) -> Outcomes<bool> {
+    fn waits_for_download(
+        &mut self,
+        setup: &WorldConfig,
+        n: usize,
+        effect: &Effect,
+    ) -> ModelResult<bool> {
         if self.nodes[n].machine.download.is_none() {
             return Ok(false);
         }
         match effect {
             Effect::Check | Effect::Stage(_) => return Ok(true),
-            Effect::Preflight => self.machine(n).download = None,
+            Effect::Preflight => self.machine_mut(n).download = None,
             Effect::Apply(_)
             | Effect::ApplyAtBoot { .. }
-            | Effect::Finish(_)
-            | Effect::Undo(_)
+            | Effect::FinishApplyAtBoot(_)
+            | Effect::RollBack(_)
             | Effect::Repair
             | Effect::Confirm(_) => {
-                if !setup.rules.preempts {
-                    let text = format!("is drained, and {} waits for a download", effect.word());
-                    return violation(format!("{} {text}", name(n)));
+                if !setup.implementation.cancels_downloads {
+                    let text = format!("is drained, and {} waits for a download", effect.name());
+                    return violation(format!("{} {text}", node_name(n)));
                 }
-                self.machine(n).download = None;
+                self.machine_mut(n).download = None;
             }
             _ => {}
         }
         Ok(false)
     }
 
-    fn probe(&self, setup: &Setup, n: usize) -> Outcome {
+    fn probe(&self, setup: &WorldConfig, n: usize) -> EffectOutcome {
         let node = &self.nodes[n];
         let plan = node.agent.state.phase.job().and_then(|job| job.plan.as_ref());
         let mut blockers = Vec::new();
-        if node.machine.has_deleted(&setup.releases, plan) {
+        if node.machine.has_deleted_stage(&setup.releases, plan) {
             let reasons = vec!["not staged".to_owned()];
-            blockers.push(Blocker::new(Kind::Plan, Evidence::Yes { reasons }));
+            blockers.push(Blocker::new(BlockerKind::Plan, Evidence::Yes { reasons }));
         }
-        Outcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
+        EffectOutcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
     }
 
-    pub(super) fn check(&self, setup: &Setup, n: usize) -> Outcome {
+    pub(super) fn check_for_updates(&self, setup: &WorldConfig, n: usize) -> EffectOutcome {
         let machine = &self.nodes[n].machine;
-        let newer = self.channel > machine.installed;
-        let plan = version_installed(&setup.releases, self.channel).filter(|_| newer);
-        let choice = CHOICE.to_owned();
-        Outcome::Checked {
+        let newer = self.newest_version > machine.installed;
+        let plan = release_by_version(&setup.releases, self.newest_version).filter(|_| newer);
+        let choice = SELECTION_RULES_ID.to_owned();
+        EffectOutcome::Checked {
             plan: plan.map(|r| r.plan.clone()),
             kept_back: Vec::new(),
-            reboot: machine.evidence(),
+            reboot: machine.reboot_evidence(),
             choice,
-            again: Again::default(),
+            again: RecheckHint::default(),
         }
     }
 
-    pub(super) fn acquire(&mut self, setup: &Setup, n: usize, id: EffectId) -> bool {
-        if !self.holds(n) && !self.queue.contains(&n) {
+    pub(super) fn acquire_slot(&mut self, setup: &WorldConfig, n: usize, id: EffectId) -> bool {
+        if !self.holds_slot(n) && !self.queue.contains(&n) {
             self.queue.push(n);
             return true;
         }
-        if !self.holds(n) && self.queue.first() != Some(&n) {
+        if !self.holds_slot(n) && self.queue.first() != Some(&n) {
             return false;
         }
-        match (setup.rules.admit)(&self.slots, &self.claim(n)) {
+        match (setup.implementation.admit)(&self.slots, &self.claim(n)) {
             Ok(slots) => {
                 self.slots = slots;
                 self.queue.retain(|waiter| *waiter != n);
-                self.answer(n, id, Outcome::SlotGranted);
+                self.set_outcome(n, id, EffectOutcome::SlotGranted);
             }
-            Err(refusal @ Refusal::DuplicateNode { .. }) => {
-                self.answer(n, id, Outcome::Failed(refusal.to_string()));
+            Err(refusal @ SemaphoreRefusal::DuplicateNode { .. }) => {
+                self.set_outcome(n, id, EffectOutcome::Failed(refusal.to_string()));
             }
             // A node waits for a slot that an admin took manually, as for any other occupied slot.
             Err(
-                Refusal::Full { .. }
-                | Refusal::Halted(_)
-                | Refusal::AlreadyHeld { .. }
-                | Refusal::BadMax,
+                SemaphoreRefusal::Full { .. }
+                | SemaphoreRefusal::Halted(_)
+                | SemaphoreRefusal::AlreadyHeld { .. }
+                | SemaphoreRefusal::InvalidMax,
             ) => return false,
         }
         true
@@ -159,80 +171,108 @@ impl World {
 
     /// Makes an in-flight effect fail with `fault`. Returns false if the fault does not apply to
     /// this effect.
-    pub(super) fn spoil(&mut self, setup: &Setup, n: usize, id: EffectId, how: Spoil) -> bool {
-        let Some(Flight { effect, answer, .. }) = self.flight(n, id).cloned() else {
+    pub(super) fn inject_fault(
+        &mut self,
+        setup: &WorldConfig,
+        n: usize,
+        id: EffectId,
+        fault: EffectFault,
+    ) -> bool {
+        let Some(InFlightEffect { effect, outcome: answer, .. }) =
+            self.find_in_flight(n, id).cloned()
+        else {
             return false;
         };
         let text = || "lost".to_owned();
         let yes = || Evidence::Yes { reasons: vec!["backup".to_owned()] };
         let unknown = || Evidence::Unknown { why: "no answer".to_owned() };
         let machine = &self.nodes[n].machine;
-        let unit = machine.unit.is_some() || machine.unit_failed;
-        let installed = |plan| machine.installed >= version(&setup.releases, plan);
-        let outcome = match (how, &effect, answer) {
-            (Spoil::Lost, _, Some(answer)) if !matches!(answer, Outcome::Failed(_)) => {
-                Outcome::Failed(text())
+        let apply_started = machine.applying_version.is_some() || machine.apply_failed;
+        let installed = |plan| machine.installed >= version_of_plan(&setup.releases, plan);
+        let outcome = match (fault, &effect, answer) {
+            (EffectFault::ResponseLost, _, Some(answer))
+                if !matches!(answer, EffectOutcome::Failed(_)) =>
+            {
+                EffectOutcome::Failed(text())
             }
-            (Spoil::Undone, _, None) => {
-                self.machine(n).drained |= effect == Effect::Drain;
+            (EffectFault::NotExecuted, _, None) => {
+                self.machine_mut(n).drained |= effect == Effect::Drain;
                 // The call may have timed out.
-                self.machine(n).abandon(&setup.releases, &effect);
-                Outcome::Failed(text())
+                self.machine_mut(n).abandon_download(&setup.releases, &effect);
+                EffectOutcome::Failed(text())
             }
-            (Spoil::Hook, Effect::Probe | Effect::Preflight | Effect::Reboot(_), None) => {
-                Outcome::HookFailed(text())
-            }
-            (Spoil::Hook, Effect::Drain, None) => {
+            (
+                EffectFault::HookFailed,
+                Effect::Probe | Effect::Preflight | Effect::Reboot(_),
+                None,
+            ) => EffectOutcome::HookFailed(text()),
+            (EffectFault::HookFailed, Effect::Drain, None) => {
                 // The hooks before the failing one have already run.
-                (self.machine(n).draining, self.machine(n).drained) = (true, true);
-                Outcome::HookFailed(text())
+                (self.machine_mut(n).draining, self.machine_mut(n).drained) = (true, true);
+                EffectOutcome::HookFailed(text())
             }
             // A hook failure does not cancel an installation that an earlier request scheduled.
-            (Spoil::Hook, Effect::ApplyAtBoot { .. }, None) => Outcome::HookFailed(text()),
-            (Spoil::Refused, Effect::Apply(plan), None) if !unit && !installed(plan) => {
-                Outcome::ApplyRefused(text())
+            (EffectFault::HookFailed, Effect::ApplyAtBoot { .. }, None) => {
+                EffectOutcome::HookFailed(text())
             }
-            (Spoil::Refused, Effect::Undo(_), None)
-                if !machine.busy() && !machine.rolled_back && !machine.undo_failed =>
+            (EffectFault::Refused, Effect::Apply(plan), None)
+                if !apply_started && !installed(plan) =>
             {
-                Outcome::UndoImpossible(text())
+                EffectOutcome::ApplyRefused(text())
             }
-            (Spoil::Refused, Effect::Reboot(_), None) => Outcome::RebootRefused(text()),
-            (Spoil::Refused, Effect::ApplyAtBoot { .. }, None) => {
+            (EffectFault::Refused, Effect::RollBack(_), None)
+                if !machine.is_busy() && !machine.rolled_back && !machine.rollback_failed =>
+            {
+                EffectOutcome::RollbackImpossible(text())
+            }
+            (EffectFault::Refused, Effect::Reboot(_), None) => EffectOutcome::RebootRefused(text()),
+            (EffectFault::Refused, Effect::ApplyAtBoot { .. }, None) => {
                 // A refusal cancels an installation that an earlier request scheduled.
-                self.machine(n).ordered = None;
-                Outcome::RebootRefused(text())
+                self.machine_mut(n).install_at_boot = None;
+                EffectOutcome::RebootRefused(text())
             }
-            (Spoil::Unready, Effect::ApplyAtBoot { .. }, None) => Outcome::ApplyRefused(text()),
-            (Spoil::Blocked, Effect::Probe | Effect::Preflight, None) => {
-                Outcome::Probed { inhibitors: Evidence::No, quorum: yes(), blockers: Vec::new() }
+            (EffectFault::PlanRejected, Effect::ApplyAtBoot { .. }, None) => {
+                EffectOutcome::ApplyRefused(text())
             }
-            (Spoil::Unknown, Effect::Probe | Effect::Preflight, None) => Outcome::Probed {
-                inhibitors: unknown(),
-                quorum: Evidence::No,
-                blockers: Vec::new(),
-            },
-            (Spoil::Unknown, Effect::ReadEvidence, None) => Outcome::EvidenceRead(unknown()),
+            (EffectFault::Blocked, Effect::Probe | Effect::Preflight, None) => {
+                EffectOutcome::Probed {
+                    inhibitors: Evidence::No,
+                    quorum: yes(),
+                    blockers: Vec::new(),
+                }
+            }
+            (EffectFault::Unknown, Effect::Probe | Effect::Preflight, None) => {
+                EffectOutcome::Probed {
+                    inhibitors: unknown(),
+                    quorum: Evidence::No,
+                    blockers: Vec::new(),
+                }
+            }
+            (EffectFault::Unknown, Effect::ReadRebootEvidence, None) => {
+                EffectOutcome::RebootEvidenceRead(unknown())
+            }
             _ => return false,
         };
-        self.answer(n, id, outcome);
+        self.set_outcome(n, id, outcome);
         true
     }
 
-    pub(super) fn deliver(
+    pub(super) fn deliver_outcome(
         &mut self,
-        setup: &Setup,
+        setup: &WorldConfig,
         n: usize,
         id: EffectId,
-        later: u64,
-    ) -> Outcomes<bool> {
-        let Some(Flight { answer: Some(outcome), .. }) = self.flight(n, id).cloned() else {
+        delay_millis: u64,
+    ) -> ModelResult<bool> {
+        let Some(InFlightEffect { outcome: Some(outcome), .. }) =
+            self.find_in_flight(n, id).cloned()
+        else {
             return Ok(false);
         };
-        self.node(n).agent.flight.retain(|flight| flight.id != id);
+        self.node_mut(n).agent.in_flight.retain(|flight| flight.id != id);
         let mut now = self.now(n);
-        now.mono.0 += later;
-        self.feed(setup, n, now, Event::Done { id, outcome })?;
+        now.mono.0 += delay_millis;
+        self.send_event(setup, n, now, Event::Done { id, outcome })?;
         Ok(true)
     }
 }

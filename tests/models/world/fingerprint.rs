@@ -3,15 +3,15 @@
 use std::hash::{Hash, Hasher};
 
 pub(super) fn hash(value: &impl Hash) -> u64 {
-    let mut hasher = Mix(0);
+    let mut hasher = FoldHasher(0);
     value.hash(&mut hasher);
     hasher.finish()
 }
 
 /// A fast 64-bit hasher that applies a folded multiplication to every eight bytes.
-struct Mix(u64);
+struct FoldHasher(u64);
 
-impl Mix {
+impl FoldHasher {
     fn mix(&mut self, word: u64) {
         let product =
             u128::from(self.0 ^ word ^ 0x9e37_79b9_7f4a_7c15) * 0xa076_1d64_78bd_642f_u128;
@@ -21,7 +21,7 @@ impl Mix {
     }
 }
 
-impl Hasher for Mix {
+impl Hasher for FoldHasher {
     fn finish(&self) -> u64 {
         self.0
     }

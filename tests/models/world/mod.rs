@@ -13,7 +13,7 @@ mod actions;
 mod agents;
 mod effects;
 mod fingerprint;
-mod promises;
+mod invariants;
 
 use std::{cell::Cell, rc::Rc};
 
@@ -21,86 +21,86 @@ use fingerprint::hash;
 use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
-        event::{Ask, Event, Outcome},
+        event::{AdminRequest, EffectOutcome, Event},
         policy::Policy,
         state::State,
         step::Step,
     },
-    lock::semaphore::{Holder, Refusal, Slots},
-    time::{BootId, Mono, Now},
+    lock::semaphore::{GroupSemaphore, Holder, SemaphoreRefusal},
+    time::{BootId, MonotonicTime, Now},
 };
 use support::builders::{NIGHT, now};
 
 use crate::{
-    machine::{Machine, Release},
-    normal,
+    machine::{Machine, SimulatedRelease},
+    normalize,
 };
 
 /// The functions under test. A mutation test replaces some of them with broken versions.
 #[derive(Clone, Copy)]
-pub struct Rules {
+pub struct Implementation {
     pub step: fn(&State, &Policy, Now, Event) -> Step,
     pub resume: fn(State, &BootId, &Policy, Now) -> Step,
-    pub admit: fn(&Slots, &Holder) -> Result<Slots, Refusal>,
+    pub admit: fn(&GroupSemaphore, &Holder) -> Result<GroupSemaphore, SemaphoreRefusal>,
     /// Maps whether a node really holds a slot to the value that `Effect::LeaveQueue` reports.
-    pub held: fn(bool) -> bool,
+    pub report_held: fn(bool) -> bool,
     /// A cycle step that needs the executor's lock cancels a running download instead of waiting
     /// for it.
-    pub preempts: bool,
+    pub cancels_downloads: bool,
 }
 
-impl Rules {
+impl Implementation {
     /// Returns the unmodified production functions.
-    pub fn real() -> Self {
+    pub fn production() -> Self {
         Self {
             step: lockkeeper_core::cycle::step::step,
             resume: lockkeeper_core::cycle::resume::resume,
             admit: |slots, claim| slots.admit(claim, 0),
-            held: |held| held,
-            preempts: true,
+            report_held: |held| held,
+            cancels_downloads: true,
         }
     }
 }
 
 /// The parameters of a simulation, which stay constant while the `World` changes.
-pub struct Setup {
-    pub rules: Rules,
-    pub releases: Vec<Release>,
+pub struct WorldConfig {
+    pub implementation: Implementation,
+    pub releases: Vec<SimulatedRelease>,
     /// Three policies for each node: update in a nightly window, never update, and update at any
     /// time.
     pub policies: Vec<[Policy; 3]>,
     /// Agents check for updates and stage them.
-    pub supply: bool,
+    pub checks_enabled: bool,
     /// Times and counters are normalized after each step, so that the number of distinct worlds is
     /// finite.
     pub finite: bool,
     /// An additional check that every step of an agent must pass.
-    pub audit: fn(&Step, &Policy, Now) -> Result<(), String>,
+    pub check_step: fn(&Step, &Policy, Now) -> Result<(), String>,
 }
 
 /// One state of the simulation: all nodes, the lock store, and the clock.
 #[derive(Clone)]
 pub struct World {
     pub nodes: Vec<Rc<Node>>,
-    pub slots: Slots,
+    pub slots: GroupSemaphore,
     pub queue: Vec<usize>,
     /// The index of the active policy in `WorldConfig::policies`.
     pub policy: usize,
     /// The wall clock, in seconds since 1970.
     pub wall: i64,
     /// The version of the newest release in the channel.
-    pub channel: u32,
+    pub newest_version: u32,
     /// The lock store is reachable.
     pub store_up: bool,
     /// An admin has resumed the group or unlocked a node, which waives the invariants about halts
     /// and bad releases.
-    pub interfered: bool,
+    pub admin_intervened: bool,
     /// An admin has lowered `max` below the current number of slot holders.
-    pub lowered: bool,
+    pub max_below_holders: bool,
     /// The highest number of slots that the group has had.
-    pub most: u32,
+    pub highest_max: u32,
     /// The number of faults that may still be injected.
-    pub budget: u8,
+    pub fault_budget: u8,
 }
 
 /// A machine and its agent.
@@ -109,7 +109,7 @@ pub struct Node {
     pub machine: Machine,
     pub agent: Agent,
     /// The hash of this node, computed on first use.
-    print: Cell<Option<u64>>,
+    cached_hash: Cell<Option<u64>>,
 }
 
 /// A running or crashed agent. Its state is saved to disk before any effect starts.
@@ -117,16 +117,16 @@ pub struct Node {
 pub struct Agent {
     pub state: Rc<State>,
     pub alive: bool,
-    pub flight: Vec<Flight>,
+    pub in_flight: Vec<InFlightEffect>,
 }
 
 /// An effect that the agent has issued and whose outcome it has not received yet.
 #[derive(Clone, Hash)]
-pub struct Flight {
+pub struct InFlightEffect {
     pub id: EffectId,
     pub effect: Effect,
     /// The outcome that awaits delivery to the agent, once the effect has been executed.
-    pub answer: Option<Outcome>,
+    pub outcome: Option<EffectOutcome>,
 }
 
 /// One transition of the simulation. For actions on a node, the first field is the node's index.
@@ -135,9 +135,9 @@ pub enum Action {
     /// The node's agent starts.
     Start(usize),
     /// An in-flight effect is executed without a fault.
-    Carry(usize, EffectId),
+    Execute(usize, EffectId),
     /// An in-flight effect fails with the given fault.
-    Spoil(usize, EffectId, Spoil),
+    InjectFault(usize, EffectId, EffectFault),
     /// An effect's outcome reaches the agent.
     Deliver(usize, EffectId),
     /// An effect's outcome reaches the agent after every timeout has expired.
@@ -147,7 +147,7 @@ pub enum Action {
     /// Time advances by this many milliseconds, and agents whose wake-up is due receive a tick.
     Advance(u64),
     /// The wall clock jumps forward or back by this many seconds.
-    SetWall(i64),
+    ShiftWallClock(i64),
     /// The node's agent crashes.
     Crash(usize),
     /// The machine loses power.
@@ -164,17 +164,17 @@ pub enum Action {
     /// The apply or rollback unit ends. The flag says whether it succeeded.
     UnitEnds(usize, bool),
     /// A node that is down for an update becomes temporarily unhealthy.
-    Sicken(usize),
+    BecomeUnhealthy(usize),
     /// A temporarily unhealthy node becomes healthy again.
     Recover(usize),
     /// The queue ticket of a crashed agent expires.
-    Expire(usize),
+    ExpireTicket(usize),
     /// The maintenance window opens (true) or closes (false).
-    Window(bool),
+    SetWindowOpen(bool),
     /// All nodes switch to the policy with this index.
-    Policy(usize),
+    SetPolicy(usize),
     /// An admin sends a request to a node's agent.
-    Ask(usize, Ask),
+    AdminRequest(usize, AdminRequest),
     /// An admin takes the lock slot away from a node.
     Unlock(usize),
     /// An admin manually takes a lock slot on behalf of a node.
@@ -186,27 +186,27 @@ pub enum Action {
     /// An admin changes the number of slots.
     SetMax(u32),
     /// An admin fixes a node whose update failed.
-    Mend(usize),
+    Fix(usize),
     /// The lock store becomes reachable (true) or unreachable (false).
-    Store(bool),
+    SetStoreUp(bool),
     /// The next release is published in the channel.
     Publish,
 }
 
 /// The ways in which an effect can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Spoil {
+pub enum EffectFault {
     /// The effect is not completed, and the agent receives a failure.
-    Undone,
+    NotExecuted,
     /// The effect is executed, but its response is lost.
-    Lost,
+    ResponseLost,
     /// The installation, rollback or reboot is refused.
     Refused,
     /// The plan that should be installed during the next boot is rejected.
-    Unready,
+    PlanRejected,
     /// The probe finds a blocker.
     Blocked,
-    Hook,
+    HookFailed,
     /// The probe or the reboot check cannot determine its result.
     Unknown,
 }
@@ -215,44 +215,49 @@ pub enum Spoil {
 #[derive(Clone, Debug)]
 pub struct Violation(pub String);
 
-pub type Outcomes<T> = Result<T, Violation>;
+pub type ModelResult<T> = Result<T, Violation>;
 
-fn violation<T>(text: impl Into<String>) -> Outcomes<T> {
+fn violation<T>(text: impl Into<String>) -> ModelResult<T> {
     Err(Violation(text.into()))
 }
 
 /// Returns the node id of the node with index `n`.
-pub fn name(n: usize) -> String {
+pub fn node_name(n: usize) -> String {
     format!("web-{n}")
 }
 
 impl World {
     /// Creates a world with one node for each of `states`, and with all lock slots free.
-    pub fn new(setup: &Setup, states: Vec<State>, max: u32, budget: u8) -> Self {
-        let channel = u32::try_from(setup.releases.len()).unwrap();
+    pub fn new(setup: &WorldConfig, states: Vec<State>, max: u32, fault_budget: u8) -> Self {
+        let newest_version = u32::try_from(setup.releases.len()).unwrap();
         let node = |mut state: State| {
             let mut machine = Machine::new();
-            machine.asked = state.request.is_some();
-            machine.wish = machine.asked;
+            machine.reboot_requested = state.request.is_some();
+            machine.awaits_requested_boot = machine.reboot_requested;
             machine.installed = u32::from(state.rollback.is_some());
             if setup.finite {
-                normal::state(&mut state, &machine, setup.supply, Mono(0));
+                normalize::normalize_state(
+                    &mut state,
+                    &machine,
+                    setup.checks_enabled,
+                    MonotonicTime(0),
+                );
             }
-            let agent = Agent { state: Rc::new(state), alive: true, flight: Vec::new() };
-            Rc::new(Node { machine, agent, print: Cell::new(None) })
+            let agent = Agent { state: Rc::new(state), alive: true, in_flight: Vec::new() };
+            Rc::new(Node { machine, agent, cached_hash: Cell::new(None) })
         };
         Self {
             nodes: states.into_iter().map(node).collect(),
-            slots: Slots { max, ..Slots::default() },
+            slots: GroupSemaphore { max, ..GroupSemaphore::default() },
             queue: Vec::new(),
             policy: 0,
             wall: NIGHT,
-            channel,
+            newest_version,
             store_up: true,
-            interfered: false,
-            lowered: false,
-            most: max,
-            budget,
+            admin_intervened: false,
+            max_below_holders: false,
+            highest_max: max,
+            fault_budget,
         }
     }
 
@@ -262,24 +267,24 @@ impl World {
     }
 
     /// Returns the active policy of node `n`.
-    pub fn policy<'a>(&self, setup: &'a Setup, n: usize) -> &'a Policy {
+    pub fn policy<'a>(&self, setup: &'a WorldConfig, n: usize) -> &'a Policy {
         &setup.policies[n][self.policy]
     }
 
-    fn node(&mut self, n: usize) -> &mut Node {
+    fn node_mut(&mut self, n: usize) -> &mut Node {
         let node = Rc::make_mut(&mut self.nodes[n]);
-        node.print.set(None);
+        node.cached_hash.set(None);
         node
     }
 
-    fn machine(&mut self, n: usize) -> &mut Machine {
-        &mut self.node(n).machine
+    fn machine_mut(&mut self, n: usize) -> &mut Machine {
+        &mut self.node_mut(n).machine
     }
 
     /// Returns whether node `n` holds a slot that it acquired itself, as opposed to one that an
     /// admin took for it.
-    pub fn holds(&self, n: usize) -> bool {
-        self.slots.holder(&name(n)).is_some_and(|holder| !holder.nonce.is_empty())
+    pub fn holds_slot(&self, n: usize) -> bool {
+        self.slots.holder(&node_name(n)).is_some_and(|holder| !holder.nonce.is_empty())
     }
 
     /// Returns a hash that is equal for worlds that differ only in the order of their nodes.
@@ -287,16 +292,24 @@ impl World {
         let mut nodes: Vec<u64> = (0..self.nodes.len())
             .map(|n| {
                 let node = &self.nodes[n];
-                let place = self.queue.iter().position(|waiter| *waiter == n);
-                let holder = self.slots.holder(&name(n)).map(|holder| holder.nonce.is_empty());
-                let print = node.print.get().unwrap_or_else(|| hash(&(&node.machine, &node.agent)));
-                node.print.set(Some(print));
-                hash(&(print, place, holder))
+                let queue_position = self.queue.iter().position(|waiter| *waiter == n);
+                let holder = self.slots.holder(&node_name(n)).map(|holder| holder.nonce.is_empty());
+                let node_hash =
+                    node.cached_hash.get().unwrap_or_else(|| hash(&(&node.machine, &node.agent)));
+                node.cached_hash.set(Some(node_hash));
+                hash(&(node_hash, queue_position, holder))
             })
             .collect();
         nodes.sort_unstable();
-        let shared = (self.slots.max, self.most, self.slots.halt.is_some(), self.policy, self.wall);
-        let flags = (self.channel, self.store_up, self.interfered, self.lowered, self.budget);
+        let shared =
+            (self.slots.max, self.highest_max, self.slots.halt.is_some(), self.policy, self.wall);
+        let flags = (
+            self.newest_version,
+            self.store_up,
+            self.admin_intervened,
+            self.max_below_holders,
+            self.fault_budget,
+        );
         hash(&(nodes, shared, flags))
     }
 }

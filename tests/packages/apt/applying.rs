@@ -3,43 +3,46 @@
 
 use std::{fs, time::Duration};
 
-use lockkeeper_api::executor::{ApplyReport, UndoReport};
-use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::cycle::progress::Progress;
 use lockkeeper_executor::packages::{
-    apply::{against, verify_installed},
-    run::transact,
+    apply::{policy_blocker, verify_installed},
     stage::stage,
+    transaction::run_transaction,
 };
 use lockkeeper_host::clock;
 use lockkeeper_packages::{
-    Expected,
+    ExpectedPlanState,
     apt::{
-        plans::{self, Outcome, Way},
+        plans::{self, Direction, TransactionOutcome},
         progress, repository, transaction,
     },
 };
 
 use super::{
     apply,
-    archive::{Archive, Package, open_dir, run},
-    failed, plan, refused, staged,
+    archive::{Archive, Package, readable_temp_dir, run},
+    check_and_stage, check_for_plan, failure_reason, refusal_reason, roll_back,
     system::System,
-    undo, until, updated,
+    system_with_updates, wait_until,
 };
 
 #[tokio::test]
-async fn a_staged_set_is_applied_without_archive_and_lists_after_the_archive_moved_on() {
-    let (archive, system) = updated();
-    let plan = staged(&system).await;
+async fn a_staged_plan_installs_without_the_archive_or_package_lists() {
+    let (archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     assert_eq!(
-        verify_installed(&system.layout, &plan.id, Expected::Installed).await.unwrap().len(),
+        verify_installed(&system.layout, &plan.id, ExpectedPlanState::Installed)
+            .await
+            .unwrap()
+            .len(),
         4
     );
     archive.publish(&[Package::new("alpha", "1.2")]);
     system.apt(&["update"]);
     drop(archive);
-    for lists in [system.root().join("var/lib/apt/lists"), system.layout.lists()] {
+    for lists in [system.root().join("var/lib/apt/lists"), system.layout.lists_dir()] {
         fs::remove_dir_all(lists).unwrap();
     }
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
@@ -47,81 +50,88 @@ async fn a_staged_set_is_applied_without_archive_and_lists_after_the_archive_mov
     let versions: Vec<_> = versions.iter().map(|(name, v)| format!("{name} {v}")).collect();
     assert_eq!(versions, ["alpha ii 1.1", "beta ii 1:1.1", "delta ii 0.1", "gamma ii 1.1"]);
     assert!(
-        verify_installed(&system.layout, &plan.id, Expected::Installed).await.unwrap().is_empty()
+        verify_installed(&system.layout, &plan.id, ExpectedPlanState::Installed)
+            .await
+            .unwrap()
+            .is_empty()
     );
     // Repeating a finished transaction returns the stored result and does nothing.
-    let again = transact(&system.layout, &plan.id, Way::There, Duration::ZERO).await.unwrap();
-    assert_eq!(again, Outcome::Complete);
+    let again =
+        run_transaction(&system.layout, &plan.id, Direction::Apply, Duration::ZERO).await.unwrap();
+    assert_eq!(again, TransactionOutcome::Complete);
 }
 
 #[tokio::test]
-async fn auto_marks_are_kept_and_new_dependencies_get_one() {
+async fn auto_marks_are_kept_and_new_dependencies_are_marked_auto() {
     let archive = Archive::with(&[
         Package::new("top", "1.0").field("Depends", "below"),
         Package::new("below", "1.0"),
     ]);
     let system = System::with(&archive, &["top"]);
-    assert_eq!(system.mark(&["showauto"]), ["below"]);
+    assert_eq!(system.apt_mark(&["showauto"]), ["below"]);
     archive.publish(&[
         Package::new("top", "1.1").field("Depends", "below, fresh"),
         Package::new("below", "1.1"),
         Package::new("fresh", "1.0"),
     ]);
-    let plan = staged(&system).await;
+    let plan = check_and_stage(&system).await;
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
-    assert_eq!(system.mark(&["showauto"]), ["below", "fresh"]);
-    assert_eq!(system.mark(&["showmanual"]), ["top"]);
+    assert_eq!(system.apt_mark(&["showauto"]), ["below", "fresh"]);
+    assert_eq!(system.apt_mark(&["showmanual"]), ["top"]);
 }
 
 #[tokio::test]
-async fn a_tampered_archive_is_refused_with_nothing_changed_and_staging_again_repairs_it() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
+async fn a_tampered_deb_is_refused_with_nothing_changed_and_restaging_repairs_it() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     let before = (system.versions(), system.read("var/lib/dpkg/status"));
-    let deb = repository::deb_path(&system.layout.plan(&plan.id), &plan.packages[0]);
+    let deb = repository::deb_path(&system.layout.plan_dir(&plan.id), &plan.packages[0]);
     let mut bytes = fs::read(&deb).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&deb, bytes).unwrap();
-    let reason = refused(apply(&system, &plan.id).await);
+    let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("alpha_all.deb does not have the digest of 1.1"), "{reason}");
     assert_eq!((system.versions(), system.read("var/lib/dpkg/status")), before);
 
-    stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
+    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
 }
 
 #[tokio::test]
-async fn apt_itself_refuses_an_archive_that_is_tampered_with_at_the_last_moment() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
+async fn apt_refuses_a_deb_that_is_tampered_with_after_verification() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     let before = (system.versions(), system.read("var/lib/dpkg/status"));
-    let patience = Duration::from_secs(1);
-    let ready = transaction::prepare(&system.layout, &plan.id, patience).await.unwrap().unwrap();
+    let lock_timeout = Duration::from_secs(1);
+    let ready = transaction::prepare_installation(&system.layout, &plan.id, lock_timeout)
+        .await
+        .unwrap()
+        .unwrap();
     // Corrupt the .deb after `prepare` has verified it, without changing its size.
-    let deb = repository::deb_path(&system.layout.plan(&plan.id), &plan.packages[0]);
+    let deb = repository::deb_path(&system.layout.plan_dir(&plan.id), &plan.packages[0]);
     let mut bytes = fs::read(&deb).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&deb, bytes).unwrap();
     let outcome = transaction::install(&system.layout, ready).await.unwrap();
-    let Outcome::Refused { reason } = outcome else { panic!("{outcome:?}") };
+    let TransactionOutcome::Refused { reason } = outcome else { panic!("{outcome:?}") };
     assert!(reason.contains("Hash Sum mismatch"), "{reason}");
     assert_eq!((system.versions(), system.read("var/lib/dpkg/status")), before);
 }
 
 #[tokio::test]
-async fn an_index_that_was_changed_in_the_stage_has_no_effect() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
-    let dir = system.layout.plan(&plan.id);
+async fn a_tampered_index_in_the_staging_directory_has_no_effect() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
+    let dir = system.layout.plan_dir(&plan.id);
     fs::write(dir.join("Packages"), "Package: evil\n").unwrap();
     fs::write(dir.join("prefs"), "Package: *\nPin: release o=*\nPin-Priority: -1\n").unwrap();
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
 }
 
 #[tokio::test]
-async fn a_failing_postinst_fails_the_plan_and_the_rest_of_the_set_is_finished() {
+async fn a_failing_postinst_fails_the_plan_but_the_other_packages_are_installed() {
     let archive = Archive::with(&[
         Package::new("bad", "1.0"),
         Package::new("good", "1.0"),
@@ -133,26 +143,27 @@ async fn a_failing_postinst_fails_the_plan_and_the_rest_of_the_set_is_finished()
         Package::new("good", "1.1"),
         Package::new("needs-bad", "1.1").field("Depends", "bad (>= 1.1)"),
     ]);
-    let plan = staged(&system).await;
-    let reason = failed(apply(&system, &plan.id).await);
+    let plan = check_and_stage(&system).await;
+    let reason = failure_reason(apply(&system, &plan.id).await);
     let expected = "bad 1.1 is half-configured; needs-bad 1.1 is unpacked";
     assert!(reason.starts_with(expected), "{reason}");
     // Match only fragments of dpkg's message, whose wording changed in dpkg 1.23.
     assert!(reason.contains("processing package bad (--configure): "), "{reason}");
     assert!(reason.contains("exit status 3"), "{reason}");
     assert_eq!(system.version("good"), "ii 1.1");
-    let lacks = verify_installed(&system.layout, &plan.id, Expected::Installed).await.unwrap();
-    assert_eq!(lacks, ["bad 1.1 is half-configured", "needs-bad 1.1 is unpacked"]);
+    let problems =
+        verify_installed(&system.layout, &plan.id, ExpectedPlanState::Installed).await.unwrap();
+    assert_eq!(problems, ["bad 1.1 is half-configured", "needs-bad 1.1 is unpacked"]);
 }
 
 #[tokio::test]
-async fn a_killed_script_is_not_run_again_and_unreadable_bookkeeping_does_not_hide_it() {
+async fn a_killed_script_runs_once_and_is_reported_despite_a_corrupt_faulty_list() {
     let archive = Archive::with(&[Package::new("bad", "1.0")]);
     let system = System::with(&archive, &["bad"]);
     archive.publish(&[Package::new("bad", "1.1").script("postinst", "echo it has run; kill $$")]);
-    let plan = staged(&system).await;
-    fs::write(system.layout.faulty(), "damaged").unwrap();
-    let reason = failed(apply(&system, &plan.id).await);
+    let plan = check_and_stage(&system).await;
+    fs::write(system.layout.faulty_versions_path(), "damaged").unwrap();
+    let reason = failure_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("killed by signal (Terminated): it has run"), "{reason}");
     let (_, log) = reason.rsplit_once("; log: ").unwrap();
     let log = run(std::process::Command::new("sh").args(["-c", &format!("cat {log}")]));
@@ -165,26 +176,26 @@ async fn a_failing_preinst_fails_the_plan_and_leaves_nothing_half_done() {
     let system = System::with(&archive, &["bad", "good"]);
     let bad = Package::new("bad", "1.1").script("preinst", "exit 1");
     archive.publish(&[bad, Package::new("good", "1.1")]);
-    let plan = staged(&system).await;
-    let reason = failed(apply(&system, &plan.id).await);
+    let plan = check_and_stage(&system).await;
+    let reason = failure_reason(apply(&system, &plan.id).await);
     assert!(reason.starts_with("bad is at 1.0, not 1.1"), "{reason}");
     assert_eq!((system.version("bad"), system.version("good")), ("ii 1.0".into(), "ii 1.1".into()));
 }
 
 #[tokio::test]
-async fn what_was_broken_before_does_not_fail_a_plan_that_is_fully_installed() {
+async fn an_already_broken_package_does_not_fail_a_fully_installed_plan() {
     let sick = Package::new("sick", "1.0").script("postinst", "[ ! -e /sick ]");
     let archive = Archive::with(&[sick, Package::new("alpha", "1.0")]);
     let system = System::with(&archive, &["sick", "alpha"]);
     system.write("sick", "");
     let again = Package::new("sick", "1.0").script("postinst", "[ ! -e /sick ]");
-    let folder = open_dir();
-    let deb = again.build(folder.path());
+    let dir = readable_temp_dir();
+    let deb = again.build(dir.path());
     assert!(!system.dpkg().arg("-i").arg(deb).output().unwrap().status.success());
     assert_eq!(system.version("sick"), "iF 1.0");
 
     archive.publish(&[Package::new("alpha", "1.1")]);
-    let plan = staged(&system).await;
+    let plan = check_and_stage(&system).await;
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
     assert_eq!(
         (system.version("alpha"), system.version("sick")),
@@ -193,13 +204,13 @@ async fn what_was_broken_before_does_not_fail_a_plan_that_is_fully_installed() {
 }
 
 #[tokio::test]
-async fn the_admins_configuration_files_are_kept_without_a_question() {
+async fn edited_conffiles_are_kept_without_a_prompt() {
     let with_file = |version: &str| Package::new("conf", version).conffile("etc/conf", version);
     let archive = Archive::with(&[with_file("1.0")]);
     let system = System::with(&archive, &["conf"]);
     system.write("etc/conf", "edited");
     archive.publish(&[with_file("1.1")]);
-    let plan = staged(&system).await;
+    let plan = check_and_stage(&system).await;
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
     assert_eq!(system.read("etc/conf"), "edited");
     assert_eq!(system.read("etc/conf.dpkg-dist"), "1.1");
@@ -207,21 +218,21 @@ async fn the_admins_configuration_files_are_kept_without_a_question() {
 
 #[tokio::test]
 async fn a_system_that_changed_since_staging_is_refused() {
-    let (archive, system) = updated();
-    let plan = staged(&system).await;
+    let (archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     archive.publish(&[Package::new("alpha", "1.2")]);
     system.apt(&["update"]);
     system.apt(&["install", "alpha"]);
-    let reason = refused(apply(&system, &plan.id).await);
+    let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("the system has changed since staging"), "{reason}");
     assert_eq!(system.version("alpha"), "ii 1.2");
     assert_eq!(system.version("beta"), "ii 1:1.0");
 }
 
 #[tokio::test]
-async fn what_an_admin_has_installed_of_the_plan_meanwhile_is_not_in_the_way() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
+async fn a_plan_still_applies_after_an_admin_installed_part_of_it() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     system.apt(&["update"]);
     system.apt(&["install", "alpha"]);
     assert_eq!(system.version("alpha"), "ii 1.1");
@@ -230,12 +241,12 @@ async fn what_an_admin_has_installed_of_the_plan_meanwhile_is_not_in_the_way() {
 
 /// How often the transaction is repeated. The result must depend neither on apt's ordering nor on
 /// which package fails.
-const RUNS: usize = 20;
+const TRANSACTION_RUNS: usize = 20;
 /// Number of packages in the repeated transaction.
-const SET: usize = 14;
+const PACKAGE_COUNT: usize = 14;
 
 /// Returns the index of the test package that `package` depends on, if any.
-fn needs(package: usize) -> Option<usize> {
+fn dependency_of(package: usize) -> Option<usize> {
     match package {
         9 => Some(5),
         11 => Some(9),
@@ -246,164 +257,171 @@ fn needs(package: usize) -> Option<usize> {
 
 /// Returns the test packages at `version`. The postinst of version 1.1 fails if `/bad` contains the
 /// package's name.
-fn set(version: &str) -> Vec<Package> {
+fn package_set(version: &str) -> Vec<Package> {
     let package = |i| {
         let name = format!("p{i:02}");
         let fails = format!(r#"read bad < /bad; [ "$bad" != {name} ]"#);
         let package = Package::new(&name, version);
         let package = if version == "1.1" { package.script("postinst", &fails) } else { package };
-        match needs(i) {
+        match dependency_of(i) {
             Some(other) => package.field("Depends", &format!("p{other:02} (>= {version})")),
             None => package,
         }
     };
-    (0..SET).map(package).collect()
+    (0..PACKAGE_COUNT).map(package).collect()
 }
 
 #[tokio::test]
-async fn all_but_a_failing_package_and_its_dependants_are_finished_in_every_one_of_20_runs() {
-    let archive = Archive::with(&set("1.0"));
-    let names: Vec<String> = (0..SET).map(|i| format!("p{i:02}")).collect();
+async fn only_a_failing_package_and_its_dependants_stay_unconfigured_in_every_run() {
+    let archive = Archive::with(&package_set("1.0"));
+    let names: Vec<String> = (0..PACKAGE_COUNT).map(|i| format!("p{i:02}")).collect();
     let system = System::with(&archive, &names.iter().map(String::as_str).collect::<Vec<_>>());
-    archive.publish(&set("1.1"));
+    archive.publish(&package_set("1.1"));
     let before = system.versions();
-    let plan = staged(&system).await;
-    for run in 0..RUNS {
-        let bad = run % SET;
+    let plan = check_and_stage(&system).await;
+    for run in 0..TRANSACTION_RUNS {
+        let bad = run % PACKAGE_COUNT;
         system.write("bad", &format!("p{bad:02}\n"));
-        let reason = failed(apply(&system, &plan.id).await);
+        let reason = failure_reason(apply(&system, &plan.id).await);
         assert!(reason.contains(&format!("p{bad:02} 1.1 is half-configured")), "{reason}");
         let versions = system.versions();
         for (i, name) in names.iter().enumerate() {
-            let waits = std::iter::successors(needs(i), |i| needs(*i)).any(|needed| needed == bad);
-            let expected = match waits {
+            let depends_on_bad = std::iter::successors(dependency_of(i), |i| dependency_of(*i))
+                .any(|needed| needed == bad);
+            let expected = match depends_on_bad {
                 _ if i == bad => "iF 1.1",
                 true => "iU 1.1",
                 false => "ii 1.1",
             };
             assert_eq!(versions[name], expected, "run {run}: {name}");
         }
-        assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone, "run {run}");
+        assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone, "run {run}");
         assert_eq!(system.versions(), before, "run {run}");
-        for way in [Way::There, Way::Back] {
-            plans::forget_result(&system.layout, &plan.id, way).unwrap();
+        for direction in [Direction::Apply, Direction::Rollback] {
+            plans::clear_result(&system.layout, &plan.id, direction).unwrap();
         }
     }
 }
 
 #[tokio::test]
-async fn a_plan_made_for_other_versions_is_refused_since_its_way_back_would_lead_elsewhere() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
-    let folder = open_dir();
-    let between = Package::new("alpha", "1.05").build(folder.path());
+async fn a_plan_is_refused_if_its_rollback_no_longer_matches_the_installed_versions() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
+    let dir = readable_temp_dir();
+    let between = Package::new("alpha", "1.05").build(dir.path());
     run(system.dpkg().arg("-i").arg(between));
     let before = system.versions();
-    let reason = refused(apply(&system, &plan.id).await);
+    let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("alpha is at 1.05, and was 1.0"), "{reason}");
     assert_eq!(system.versions(), before);
 }
 
 #[tokio::test]
-async fn a_set_that_is_found_again_from_other_versions_is_not_applied_before_they_are_secured() {
-    let (_archive, system) = updated();
-    let first = staged(&system).await;
-    let folder = open_dir();
-    let between = Package::new("alpha", "1.0.5").build(folder.path());
+async fn a_plan_found_again_from_other_versions_is_refused_until_they_are_saved() {
+    let (_archive, system) = system_with_updates();
+    let first = check_and_stage(&system).await;
+    let dir = readable_temp_dir();
+    let between = Package::new("alpha", "1.0.5").build(dir.path());
     run(system.dpkg().arg("-i").arg(between));
     let before = system.versions();
-    let again = plan(&system).await;
+    let again = check_for_plan(&system).await;
     assert_eq!((&again.id, again.packages[0].from.as_deref()), (&first.id, Some("1.0.5")));
-    let reason = refused(apply(&system, &again.id).await);
+    let reason = refusal_reason(apply(&system, &again.id).await);
     assert!(reason.contains("its rollback leads to other versions"), "{reason}");
     assert_eq!(system.versions(), before);
 
-    let UndoReport::Impossible { reason } = undo(&system, &again.id).await else {
+    let RollbackReport::Impossible { reason } = roll_back(&system, &again.id).await else {
         panic!("the rollback should be impossible");
     };
     assert_eq!(reason, "what was secured is not what the plan has replaced");
     assert_eq!(system.versions(), before);
 
-    staged(&system).await;
+    check_and_stage(&system).await;
     assert_eq!(apply(&system, &again.id).await, ApplyReport::Applied);
-    assert_eq!(undo(&system, &again.id).await, UndoReport::Undone);
+    assert_eq!(roll_back(&system, &again.id).await, RollbackReport::Undone);
     assert_eq!(system.versions(), before);
 }
 
 #[tokio::test]
-async fn a_plan_under_way_keeps_the_versions_it_goes_from() {
-    let (_archive, system) = updated();
-    let first = staged(&system).await;
+async fn a_plan_in_progress_keeps_its_original_from_versions() {
+    let (_archive, system) = system_with_updates();
+    let first = check_and_stage(&system).await;
     let mut other = first.clone();
     other.packages[0].from = Some("1.05".to_owned());
-    plans::count_attempts(&system.layout, &first.id, Way::There, 1).unwrap();
-    plans::remember(&system.layout, &other, "of the test", None).unwrap();
+    plans::set_attempts(&system.layout, &first.id, Direction::Apply, 1).unwrap();
+    plans::store_plan(&system.layout, &other, "of the test", None).unwrap();
     assert_eq!(plans::load(&system.layout, &first.id).unwrap(), first);
 }
 
 #[tokio::test]
-async fn how_far_an_installation_has_come_can_be_seen_while_it_goes_on() {
+async fn progress_is_reported_while_an_installation_runs() {
     let names = ["one", "two", "three"];
     let archive = Archive::with(&names.map(|name| Package::new(name, "1")));
     let system = System::with(&archive, &names);
-    let waits = "echo > /waiting\nwhile [ ! -e /go ]; do :; done";
-    archive.publish(&names.map(|name| Package::new(name, "2").script("postinst", waits)));
-    let plan = staged(&system).await;
-    let seen = || progress::of(&system.layout, &plan.id);
-    assert_eq!(seen(), None, "no progress before the installation starts");
+    let blocking_script = "echo > /waiting\nwhile [ ! -e /go ]; do :; done";
+    archive.publish(&names.map(|name| Package::new(name, "2").script("postinst", blocking_script)));
+    let plan = check_and_stage(&system).await;
+    let read_progress = || progress::plan_progress(&system.layout, &plan.id);
+    assert_eq!(read_progress(), None, "no progress before the installation starts");
     let watch = async {
-        until("a script runs", || system.root().join("waiting").exists()).await;
+        wait_until("a script runs", || system.root().join("waiting").exists()).await;
         // apt may not have reported yet which package the script belongs to.
-        let tells = |seen: &Progress| names.iter().any(|name| seen.step.contains(name));
-        until("the progress names a package", || seen().as_ref().is_some_and(tells)).await;
-        let seen = seen();
+        let names_a_package =
+            |current: &Progress| names.iter().any(|name| current.step.contains(name));
+        wait_until("the progress names a package", || {
+            read_progress().as_ref().is_some_and(names_a_package)
+        })
+        .await;
+        let current = read_progress();
         system.write("go", "");
-        seen
+        current
     };
     let (report, halfway) = tokio::join!(apply(&system, &plan.id), watch);
     assert_eq!(report, ApplyReport::Applied);
     let halfway = halfway.expect("progress");
     assert_eq!(halfway.doing, "installing");
     assert!((40..100).contains(&halfway.percent), "{halfway:?}");
-    assert_eq!(seen(), None, "no progress after the installation has finished");
+    assert_eq!(read_progress(), None, "no progress after the installation has finished");
 }
 
 #[tokio::test]
-async fn what_was_not_chosen_by_the_rules_in_force_is_not_begun_and_what_was_begun_is_finished() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
+async fn a_plan_selected_under_other_rules_may_finish_but_not_start() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     let layout = &system.layout;
-    let by = |choice| {
-        against(layout, &plan.id, choice, None, clock::wall()).unwrap().map(|why| why.to_string())
+    let find_blocker = |choice| {
+        policy_blocker(layout, &plan.id, choice, None, clock::wall())
+            .unwrap()
+            .map(|why| why.to_string())
     };
-    let against = |choice| by(Some(choice));
-    assert_eq!(against("of the test"), None);
-    assert!(by(None).unwrap().contains("the configuration cannot be read"));
-    let why = against("others").unwrap();
+    let blocker_under = |choice| find_blocker(Some(choice));
+    assert_eq!(blocker_under("of the test"), None);
+    assert!(find_blocker(None).unwrap().contains("the configuration cannot be read"));
+    let why = blocker_under("others").unwrap();
     assert!(why.contains("was not chosen by the rules in force"), "{why}");
-    fs::remove_file(layout.plan(&plan.id).join("chosen.json")).unwrap();
-    assert!(against("of the test").is_some(), "the plan's selection rules are unknown");
-    plans::count_attempts(layout, &plan.id, Way::There, 1).unwrap();
-    assert_eq!(against("others"), None, "a plan in progress may finish");
-    assert_eq!(by(None), None, "a plan in progress may finish");
-    let refused = Outcome::Refused { reason: "apt is busy".to_owned() };
-    plans::set_result(layout, &plan.id, Way::There, &refused).unwrap();
-    assert!(against("others").is_some(), "a refused plan would start from scratch");
-    plans::set_result(layout, &plan.id, Way::There, &Outcome::Complete).unwrap();
-    assert_eq!(against("others"), None, "a finished plan is not blocked");
+    fs::remove_file(layout.plan_dir(&plan.id).join("chosen.json")).unwrap();
+    assert!(blocker_under("of the test").is_some(), "the plan's selection rules are unknown");
+    plans::set_attempts(layout, &plan.id, Direction::Apply, 1).unwrap();
+    assert_eq!(blocker_under("others"), None, "a plan in progress may finish");
+    assert_eq!(find_blocker(None), None, "a plan in progress may finish");
+    let refused = TransactionOutcome::Refused { reason: "apt is busy".to_owned() };
+    plans::set_result(layout, &plan.id, Direction::Apply, &refused).unwrap();
+    assert!(blocker_under("others").is_some(), "a refused plan would start from scratch");
+    plans::set_result(layout, &plan.id, Direction::Apply, &TransactionOutcome::Complete).unwrap();
+    assert_eq!(blocker_under("others"), None, "a finished plan is not blocked");
 }
 
 #[tokio::test]
-async fn who_holds_or_removes_a_package_after_staging_reads_so_in_the_refusal() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
-    system.mark(&["hold", "gamma"]);
-    let reason = refused(apply(&system, &plan.id).await);
+async fn the_refusal_names_a_package_that_was_held_or_removed_after_staging() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
+    system.apt_mark(&["hold", "gamma"]);
+    let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("gamma is on hold; apt would go without gamma:all=1.1"), "{reason}");
 
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     run(system.dpkg().args(["--remove", "gamma"]));
-    let reason = refused(apply(&system, &plan.id).await);
+    let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("gamma was removed; apt would go without"), "{reason}");
 }

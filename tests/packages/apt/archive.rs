@@ -19,13 +19,13 @@ pub fn run(command: &mut Command) -> String {
 
 /// Creates a temporary directory that apt's sandbox user can enter. Prefers tmpfs, because dpkg
 /// syncs every file.
-pub fn open_dir() -> TempDir {
+pub fn readable_temp_dir() -> TempDir {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     dir
 }
 
-fn field(name: &str, value: &str) -> String {
+fn control_line(name: &str, value: &str) -> String {
     format!("{name}: {value}\n")
 }
 
@@ -67,7 +67,7 @@ impl Package {
 
     /// Adds a field to the package's control file.
     pub fn field(mut self, name: &str, value: &str) -> Self {
-        self.control += &field(name, value);
+        self.control += &control_line(name, value);
         self
     }
 
@@ -95,34 +95,34 @@ impl Package {
     }
 
     /// Builds the .deb in `dir` and returns its path.
-    pub fn build(&self, folder: &Path) -> PathBuf {
-        let tree = open_dir();
-        let at = |path: &str| {
+    pub fn build(&self, dir: &Path) -> PathBuf {
+        let tree = readable_temp_dir();
+        let tree_path = |path: &str| {
             let path = tree.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             path
         };
-        let said = self.control.contains("Installed-Size: ");
-        let size = if said { "" } else { "Installed-Size: 10\n" };
+        let has_size = self.control.contains("Installed-Size: ");
+        let size = if has_size { "" } else { "Installed-Size: 10\n" };
         let control = format!(
             "Package: {}\nVersion: {}\nArchitecture: {}\nMaintainer: Lab <lab@example.com>\n\
              {size}{}Description: a test package\n",
             self.name, self.version, self.arch, self.control
         );
-        fs::write(at("DEBIAN/control"), control).unwrap();
+        fs::write(tree_path("DEBIAN/control"), control).unwrap();
         for (name, text) in &self.scripts {
-            let path = at(&format!("DEBIAN/{name}"));
+            let path = tree_path(&format!("DEBIAN/{name}"));
             fs::write(&path, text).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
         }
         if !self.conffiles.is_empty() {
-            fs::write(at("DEBIAN/conffiles"), self.conffiles.concat()).unwrap();
+            fs::write(tree_path("DEBIAN/conffiles"), self.conffiles.concat()).unwrap();
         }
         for (path, content) in &self.files {
-            fs::write(at(path), content).unwrap();
+            fs::write(tree_path(path), content).unwrap();
         }
         let version = self.version.replace(':', "-");
-        let deb = folder.join(format!("{}_{version}_{}.deb", self.name, self.arch));
+        let deb = dir.join(format!("{}_{version}_{}.deb", self.name, self.arch));
         run(Command::new("dpkg-deb")
             .args(["--root-owner-group", "-Znone", "-b"])
             .arg(tree.path())
@@ -136,20 +136,23 @@ pub struct Archive {
     dir: TempDir,
     keys: TempDir,
     /// Fields of the Release file, such as `Origin` and `Suite`.
-    says: Vec<(String, String)>,
+    release_fields: Vec<(String, String)>,
 }
 
 impl Archive {
     /// Creates an archive and publishes `packages` in it.
     pub fn with(packages: &[Package]) -> Self {
-        Self::that_says(&[("Origin", "Lab"), ("Label", "Lab"), ("Suite", "stable")], packages)
+        Self::with_release_fields(
+            &[("Origin", "Lab"), ("Label", "Lab"), ("Suite", "stable")],
+            packages,
+        )
     }
 
     /// Creates an archive with the given fields in its Release file.
-    pub fn that_says(says: &[(&str, &str)], packages: &[Package]) -> Self {
-        let says = says.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
-        let (dir, keys) = (open_dir(), tempfile::tempdir().unwrap());
-        let archive = Self { dir, keys, says: says.collect() };
+    pub fn with_release_fields(fields: &[(&str, &str)], packages: &[Package]) -> Self {
+        let fields = fields.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+        let (dir, keys) = (readable_temp_dir(), tempfile::tempdir().unwrap());
+        let archive = Self { dir, keys, release_fields: fields.collect() };
         let quick =
             ["--quick-gen-key", "Lab archive <lab@example.com>", "ed25519", "sign", "never"];
         run(archive.gpg().args(["--quiet", "--passphrase", ""]).args(quick));
@@ -162,35 +165,35 @@ impl Archive {
         for package in packages {
             package.build(self.dir.path());
         }
-        self.index(&[]);
+        self.rebuild_index(&[]);
     }
 
     /// Deletes the files of all versions of a package. The index still lists them until it is
     /// rebuilt.
-    pub fn withdraw(&self, name: &str) {
-        let start = format!("{name}_");
+    pub fn delete_package(&self, name: &str) {
+        let prefix = format!("{name}_");
         for entry in fs::read_dir(self.dir.path()).unwrap() {
             let entry = entry.unwrap();
-            if entry.file_name().to_str().unwrap().starts_with(&start) {
+            if entry.file_name().to_str().unwrap().starts_with(&prefix) {
                 fs::remove_file(entry.path()).unwrap();
             }
         }
     }
 
     /// Rebuilds and signs the index, adding `fields` to the Release file.
-    pub fn index(&self, fields: &[(&str, &str)]) {
+    pub fn rebuild_index(&self, fields: &[(&str, &str)]) {
         let ftparchive = |command: &str| {
-            let mut run_it = Command::new("apt-ftparchive");
-            for (key, value) in &self.says {
-                run_it.arg("-o").arg(format!("APT::FTPArchive::Release::{key}={value}"));
+            let mut tool = Command::new("apt-ftparchive");
+            for (key, value) in &self.release_fields {
+                tool.arg("-o").arg(format!("APT::FTPArchive::Release::{key}={value}"));
             }
-            run(run_it.args([command, "."]).current_dir(self.dir.path()))
+            run(tool.args([command, "."]).current_dir(self.dir.path()))
         };
         for old in ["Release", "InRelease"] {
             let _ = fs::remove_file(self.dir.path().join(old));
         }
         fs::write(self.dir.path().join("Packages"), ftparchive("packages")).unwrap();
-        let fields: Vec<_> = fields.iter().map(|(name, value)| field(name, value)).collect();
+        let fields: Vec<_> = fields.iter().map(|(name, value)| control_line(name, value)).collect();
         let release = self.dir.path().join("Release");
         fs::write(&release, fields.concat() + &ftparchive("release")).unwrap();
         let signed = self.dir.path().join("InRelease");
@@ -198,14 +201,14 @@ impl Archive {
     }
 
     /// Edits `InRelease` without signing it again.
-    pub fn forge(&self) {
+    pub fn break_signature(&self) {
         let path = self.dir.path().join("InRelease");
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("Label: Lab", "Label: Bad")).unwrap();
     }
 
     /// Returns the archive's line for `sources.list`.
-    pub fn source(&self) -> String {
+    pub fn source_line(&self) -> String {
         format!("deb file:{} ./\n", self.dir.path().display())
     }
 
@@ -213,7 +216,7 @@ impl Archive {
         self.dir.path()
     }
 
-    pub fn key(&self) -> Vec<u8> {
+    pub fn public_key(&self) -> Vec<u8> {
         let out = self.gpg().arg("--export").output().unwrap();
         assert!(out.status.success() && !out.stdout.is_empty());
         out.stdout

@@ -16,7 +16,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn the_reboot_flag_and_a_newer_kernel_are_evidence_and_a_plain_update_is_not() {
+async fn the_reboot_flag_or_a_newer_kernel_requires_a_reboot_but_a_plain_update_does_not() {
     let release = rustix::system::uname().release().to_str().unwrap().to_owned();
     let flavour = release.split_once('-').map_or("amd64", |(_, flavour)| flavour).to_owned();
     let name = format!("99.0.0-{flavour}");
@@ -83,23 +83,23 @@ fn versions_are_ordered_as_dpkg_orders_them() {
     ];
     for a in versions {
         for b in versions {
-            let is = |relation: &str| {
+            let dpkg_agrees = |relation: &str| {
                 let compare = ["--compare-versions", a, relation, b];
                 Command::new("dpkg").args(compare).status().unwrap().success()
             };
             let order = deb_version::compare(a, b);
-            assert_eq!(order == Ordering::Less, is("lt"), "{a} {b}");
-            assert_eq!(order == Ordering::Equal, is("eq"), "{a} {b}");
+            assert_eq!(order == Ordering::Less, dpkg_agrees("lt"), "{a} {b}");
+            assert_eq!(order == Ordering::Equal, dpkg_agrees("eq"), "{a} {b}");
         }
     }
 }
 
 #[test]
-fn the_layout_of_the_running_system_is_the_contracts() {
+fn the_layout_of_the_running_system_uses_the_standard_paths() {
     let layout = Layout::system(Path::new("/var/lib/lockkeeper-executor"));
     let id = PlanId::parse(&"a".repeat(64)).unwrap();
-    assert_eq!(layout.lists(), Path::new("/var/lib/lockkeeper-executor/lists"));
-    assert_eq!(layout.plan(&id), layout.plans().join("a".repeat(64)));
-    assert_eq!(layout.at("/run/reboot-required"), Path::new("/run/reboot-required"));
+    assert_eq!(layout.lists_dir(), Path::new("/var/lib/lockkeeper-executor/lists"));
+    assert_eq!(layout.plan_dir(&id), layout.plans_dir().join("a".repeat(64)));
+    assert_eq!(layout.system_path("/run/reboot-required"), Path::new("/run/reboot-required"));
     assert!(layout.is_running_system());
 }

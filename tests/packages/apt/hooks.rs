@@ -3,20 +3,20 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
 
-use lockkeeper_api::executor::{ApplyReport, UndoReport};
-use lockkeeper_packages::apt::plans::{self, Way};
+use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_packages::apt::plans::{self, Direction};
 
 use super::{
     apply,
     archive::{Archive, Package, run},
-    changes, check, failed,
-    interruptions::{apply_with_a_dpkg_that_dies, many},
-    refused, staged,
+    check, check_and_stage, failure_reason,
+    interruptions::{apply_and_kill_dpkg, package_with_many_files},
+    refusal_reason, roll_back,
     system::System,
-    undo,
+    version_changes,
 };
 
-fn hooks(system: &System, before: &str, after: &str) {
+fn set_dpkg_hooks(system: &System, before: &str, after: &str) {
     let text =
         format!("DPkg::Pre-Invoke {{ {before:?}; }};\nDPkg::Post-Invoke {{ {after:?}; }};\n");
     system.write("etc/apt/apt.conf.d/90hooks", &text);
@@ -24,12 +24,12 @@ fn hooks(system: &System, before: &str, after: &str) {
 
 /// Imitates etckeeper with `AVOID_COMMIT_BEFORE_INSTALL=1`, including its messages. It aborts apt
 /// while `/etc` has uncommitted changes, and commits dpkg's changes afterwards.
-struct Keeper<'s> {
+struct FakeEtckeeper<'s> {
     system: &'s System,
 }
 
-impl<'s> Keeper<'s> {
-    fn of(system: &'s System) -> Self {
+impl<'s> FakeEtckeeper<'s> {
+    fn install(system: &'s System) -> Self {
         let root = system.root();
         let program = root.join("usr/bin/etckeeper");
         let list = format!("cd {}/etc && find . -type f -exec cat {{}} +", root.display());
@@ -52,7 +52,7 @@ impl<'s> Keeper<'s> {
             let program = program.display();
             format!("if [ -x {program} ]; then {program} {verb}; fi")
         };
-        hooks(system, &call("pre-install"), &call("post-install"));
+        set_dpkg_hooks(system, &call("pre-install"), &call("post-install"));
         let keeper = Self { system };
         keeper.run("commit");
         keeper
@@ -68,101 +68,102 @@ impl<'s> Keeper<'s> {
     }
 }
 
-fn with_file(name: &str, version: &str) -> Package {
+fn package_with_conffile(name: &str, version: &str) -> Package {
     Package::new(name, version).conffile(&format!("etc/{name}"), version)
 }
 
 #[tokio::test]
-async fn who_keeps_a_history_of_etc_is_quoted_and_finds_nothing_of_ours_in_it() {
-    let bad = with_file("bad", "1.1").script("postinst", "exit 1");
-    let archive = Archive::with(&[with_file("bad", "1.0"), many("1.0")]);
+async fn etckeeper_errors_are_quoted_and_etc_is_left_without_uncommitted_changes() {
+    let bad = package_with_conffile("bad", "1.1").script("postinst", "exit 1");
+    let archive =
+        Archive::with(&[package_with_conffile("bad", "1.0"), package_with_many_files("1.0")]);
     let system = System::with(&archive, &["bad", "many"]);
-    let keeper = Keeper::of(&system);
-    archive.publish(&[bad, many("1.1")]);
-    let plan = staged(&system).await;
+    let keeper = FakeEtckeeper::install(&system);
+    archive.publish(&[bad, package_with_many_files("1.1")]);
+    let plan = check_and_stage(&system).await;
     keeper.assert_clean("after staging");
 
     system.write("etc/motd", "changed\n");
-    let reason = refused(apply(&system, &plan.id).await);
+    let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("etckeeper detected uncommitted changes in /etc prior to"), "{reason}");
     assert!(reason.contains("Manually commit and restart"), "{reason}");
-    plans::forget_result(&system.layout, &plan.id, Way::There).unwrap();
+    plans::clear_result(&system.layout, &plan.id, Direction::Apply).unwrap();
 
     // dpkg is killed midway, so apt runs twice. Then a postinst fails, and the plan is rolled back.
     keeper.run("commit");
-    let report = apply_with_a_dpkg_that_dies(&system, &plan.id).await;
-    let reason = failed(report);
+    let report = apply_and_kill_dpkg(&system, &plan.id).await;
+    let reason = failure_reason(report);
     assert!(reason.starts_with("bad 1.1 is half-configured"), "{reason}");
     assert_eq!(system.version("many"), "ii 1.1");
     keeper.assert_clean("after an interrupted transaction");
-    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+    assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!((system.read("etc/bad"), system.version("many")), ("1.0".into(), "ii 1.0".into()));
     keeper.assert_clean("after the rollback");
 }
 
 #[tokio::test]
-async fn scripts_and_hooks_can_print_and_are_quoted() {
+async fn scripts_and_hooks_can_print_and_failures_quote_their_output() {
     let archive = Archive::with(&[Package::new("loud", "1.0")]);
     let system = System::with(&archive, &["loud"]);
-    hooks(&system, "echo before", "echo after");
+    set_dpkg_hooks(&system, "echo before", "echo after");
     archive.publish(&[Package::new("loud", "1.1").script("preinst", "echo migrating || exit 1")]);
-    assert_eq!(apply(&system, &staged(&system).await.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &check_and_stage(&system).await.id).await, ApplyReport::Applied);
 
     archive.publish(&[Package::new("loud", "1.2").script("preinst", "echo no licence; exit 1")]);
-    let report = format!("{:?}", apply(&system, &staged(&system).await.id).await);
+    let report = format!("{:?}", apply(&system, &check_and_stage(&system).await.id).await);
     assert!(report.contains("exit status 1: no licence"), "{report}");
 }
 
 /// Mounts the test system's `/usr` read-only, with apt hooks that make it writable while dpkg runs.
-struct Closed(PathBuf);
+struct ReadOnlyUsr(PathBuf);
 
-impl Closed {
-    fn of(system: &System) -> Self {
+impl ReadOnlyUsr {
+    fn mount(system: &System) -> Self {
         let usr = system.root().join("usr");
         run(Command::new("mount").arg("--bind").arg(&usr).arg(&usr));
-        let remount = |how: &str| format!("mount -o remount,bind,{how} {}", usr.display());
-        hooks(system, &remount("rw"), &remount("ro"));
+        let remount = |mode: &str| format!("mount -o remount,bind,{mode} {}", usr.display());
+        set_dpkg_hooks(system, &remount("rw"), &remount("ro"));
         run(Command::new("sh").args(["-c", &remount("ro")]));
         Self(usr)
     }
 
-    fn assert_closed(&self, when: &str) {
+    fn assert_read_only(&self, when: &str) {
         assert!(fs::write(self.0.join("try"), "").is_err(), "/usr was left writable {when}");
     }
 }
 
-impl Drop for Closed {
+impl Drop for ReadOnlyUsr {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
     }
 }
 
 #[tokio::test]
-async fn a_read_only_usr_that_apt_opens_is_opened_for_every_way() {
+async fn hooks_remount_a_read_only_usr_for_install_repair_and_rollback() {
     let app = |version: &str| Package::new("app", version);
-    let archive = Archive::with(&[app("1.0"), many("1.0")]);
+    let archive = Archive::with(&[app("1.0"), package_with_many_files("1.0")]);
     let system = System::with(&archive, &["app", "many"]);
-    let usr = Closed::of(&system);
+    let usr = ReadOnlyUsr::mount(&system);
 
     archive.publish(&[app("1.1")]);
-    let plan = staged(&system).await;
+    let plan = check_and_stage(&system).await;
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
-    usr.assert_closed("after a successful update");
+    usr.assert_read_only("after a successful update");
 
     // dpkg is killed, the interrupted package is repaired, and then a postinst fails.
-    archive.publish(&[app("1.2").script("postinst", "exit 1"), many("1.1")]);
-    let plan = staged(&system).await;
-    let report = apply_with_a_dpkg_that_dies(&system, &plan.id).await;
-    failed(report);
+    archive.publish(&[app("1.2").script("postinst", "exit 1"), package_with_many_files("1.1")]);
+    let plan = check_and_stage(&system).await;
+    let report = apply_and_kill_dpkg(&system, &plan.id).await;
+    failure_reason(report);
     assert_eq!((system.version("app"), system.version("many")), ("iF 1.2".into(), "ii 1.1".into()));
-    usr.assert_closed("after an interrupted transaction");
-    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+    usr.assert_read_only("after an interrupted transaction");
+    assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!((system.version("app"), system.version("many")), ("ii 1.1".into(), "ii 1.0".into()));
-    usr.assert_closed("after the rollback");
+    usr.assert_read_only("after the rollback");
 }
 
 /// A kernel hook with the output and exit status of DKMS when a module fails to build.
-const DKMS: &str = "#!/bin/sh
+const FAILING_DKMS_HOOK: &str = "#!/bin/sh
 echo 'Error! Bad return status for module build on kernel: 99-lab (x86_64)' >&2
 echo 'Consult /var/lib/dkms/wl/6.30/build/make.log for more information.' >&2
 echo 'dkms autoinstall on 99-lab/x86_64 failed for wl(10)' >&2
@@ -170,12 +171,12 @@ exit 11
 ";
 
 #[tokio::test]
-async fn a_kernel_that_a_module_is_not_built_for_is_left_out_alone_and_the_hook_is_quoted() {
+async fn a_dkms_failure_keeps_back_only_the_kernel_and_quotes_the_hook() {
     let app = |version: &str| Package::new("app", version);
     let meta = |version: &str| Package::new("linux-image-lab", version);
     let archive = Archive::with(&[app("1.0"), meta("98")]);
     let system = System::with(&archive, &["app", "linux-image-lab"]);
-    system.write("etc/kernel/postinst.d/dkms", DKMS);
+    system.write("etc/kernel/postinst.d/dkms", FAILING_DKMS_HOOK);
     let program = run(Command::new("sh").args(["-c", "readlink -f $(command -v run-parts)"]));
     fs::copy(program.trim(), system.root().join("bin/run-parts")).unwrap();
     let dkms = system.root().join("etc/kernel/postinst.d/dkms");
@@ -187,15 +188,16 @@ async fn a_kernel_that_a_module_is_not_built_for_is_left_out_alone_and_the_hook_
         meta("99").field("Depends", "linux-image-99-lab"),
         Package::new("linux-image-99-lab", "99-1").script("postinst", postinst),
     ]);
-    let plan = staged(&system).await;
-    let reason = failed(apply(&system, &plan.id).await);
-    for words in ["/etc/kernel/postinst.d/dkms exited with return code 11", "failed for wl(10)"] {
-        assert!(reason.contains(words), "{reason}");
+    let plan = check_and_stage(&system).await;
+    let reason = failure_reason(apply(&system, &plan.id).await);
+    for expected in ["/etc/kernel/postinst.d/dkms exited with return code 11", "failed for wl(10)"]
+    {
+        assert!(reason.contains(expected), "{reason}");
     }
-    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
+    assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
 
     let report = check(&system.layout).await.unwrap();
-    assert_eq!(report.plan.as_ref().map(changes).unwrap_or_default(), ["app 1.0 1.1"]);
+    assert_eq!(report.plan.as_ref().map(version_changes).unwrap_or_default(), ["app 1.0 1.1"]);
     let kept: Vec<_> = report.kept_back.iter().map(|k| (&*k.name, k.why.code.as_str())).collect();
     assert_eq!(kept, [("linux-image-99-lab", "failed"), ("linux-image-lab", "needs")]);
     let why = &report.kept_back[0].why.text;

@@ -9,50 +9,50 @@ use std::{
 
 use lockkeeper_api::executor::ApplyReport;
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_executor::packages::run::transact;
+use lockkeeper_executor::packages::transaction::run_transaction;
 use lockkeeper_packages::apt::{
-    plans::{self, Outcome, Way},
+    plans::{self, Direction, TransactionOutcome},
     repository,
 };
 
 use super::{
-    PATIENCE, apply,
-    archive::{Archive, Package, open_dir, run},
-    failed, files, refused, staged,
+    WAIT_TIMEOUT, apply,
+    archive::{Archive, Package, readable_temp_dir, run},
+    check_and_stage, failure_reason, file_names, refusal_reason,
     system::System,
-    until, updated,
+    system_with_updates, wait_until,
 };
 
 /// Returns the package `many`, which has so many files that a test can interrupt its unpacking.
-pub fn many(version: &str) -> Package {
+pub fn package_with_many_files(version: &str) -> Package {
     let package = Package::new("many", version);
     (0..3000).fold(package, |p, i| p.file(&format!("usr/share/many/{i}"), version.as_bytes()))
 }
 
-pub fn journal_is_dirty(system: &System) -> bool {
-    files(&system.root().join("var/lib/dpkg/updates"))
+pub fn is_dpkg_journal_dirty(system: &System) -> bool {
+    file_names(&system.root().join("var/lib/dpkg/updates"))
         .iter()
         .any(|name| name.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 #[tokio::test]
-async fn an_unpacking_cut_off_by_a_power_cut_is_finished_offline_at_the_second_attempt() {
-    let archive = Archive::with(&[many("1.0"), Package::new("alpha", "1.0")]);
+async fn an_unpack_interrupted_by_a_power_cut_is_finished_offline_at_the_second_attempt() {
+    let archive = Archive::with(&[package_with_many_files("1.0"), Package::new("alpha", "1.0")]);
     let system = System::with(&archive, &["many", "alpha"]);
-    archive.publish(&[many("1.1"), Package::new("alpha", "1.1")]);
-    let plan = staged(&system).await;
+    archive.publish(&[package_with_many_files("1.1"), Package::new("alpha", "1.1")]);
+    let plan = check_and_stage(&system).await;
     drop(archive);
 
     // Simulate the first attempt: dpkg is killed and leaves its journal dirty.
-    plans::count_attempts(&system.layout, &plan.id, Way::There, 1).unwrap();
-    let dir = system.layout.plan(&plan.id);
+    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
+    let dir = system.layout.plan_dir(&plan.id);
     let debs = plan.packages.iter().map(|package| repository::deb_path(&dir, package));
-    let mut dpkg = quietly(system.dpkg().arg("--unpack").args(debs));
+    let mut dpkg = spawn_quietly(system.dpkg().arg("--unpack").args(debs));
     let half_way = system.root().join("usr/share/many/100.dpkg-new");
-    until("dpkg unpacks", || half_way.exists()).await;
+    wait_until("dpkg unpacks", || half_way.exists()).await;
     dpkg.kill().unwrap();
     dpkg.wait().unwrap();
-    assert!(journal_is_dirty(&system));
+    assert!(is_dpkg_journal_dirty(&system));
     let states = system.versions();
     assert!(states["many"].starts_with("iHR"), "{states:?}");
 
@@ -62,32 +62,32 @@ async fn an_unpacking_cut_off_by_a_power_cut_is_finished_offline_at_the_second_a
         ("ii 1.1".into(), "ii 1.1".into())
     );
     assert_eq!(system.read("usr/share/many/2999"), "1.1");
-    assert!(!journal_is_dirty(&system));
+    assert!(!is_dpkg_journal_dirty(&system));
 }
 
 #[tokio::test]
 async fn a_dpkg_killed_during_the_transaction_is_repaired_in_the_same_attempt() {
-    let archive = Archive::with(&[many("1.0")]);
+    let archive = Archive::with(&[package_with_many_files("1.0")]);
     let system = System::with(&archive, &["many"]);
-    archive.publish(&[many("1.1")]);
-    let plan = staged(&system).await;
-    let report = apply_with_a_dpkg_that_dies(&system, &plan.id).await;
+    archive.publish(&[package_with_many_files("1.1")]);
+    let plan = check_and_stage(&system).await;
+    let report = apply_and_kill_dpkg(&system, &plan.id).await;
     assert_eq!(report, ApplyReport::Applied);
     assert_eq!(system.version("many"), "ii 1.1");
 }
 
 /// Applies a plan that contains the package `many`, and kills dpkg while it unpacks that package.
-pub async fn apply_with_a_dpkg_that_dies(system: &System, plan: &PlanId) -> ApplyReport {
+pub async fn apply_and_kill_dpkg(system: &System, plan: &PlanId) -> ApplyReport {
     let half_way = system.root().join("usr/share/many/100.dpkg-new");
     let kill = async {
-        until("dpkg unpacks", || half_way.exists()).await;
-        kill_dpkg_of(system);
+        wait_until("dpkg unpacks", || half_way.exists()).await;
+        kill_dpkg(system);
     };
     tokio::join!(apply(system, plan), kill).0
 }
 
 /// Kills the dpkg process that works on this test system, and no other.
-pub fn kill_dpkg_of(system: &System) {
+pub fn kill_dpkg(system: &System) {
     let root = format!("--root={}", system.root().display());
     let mut killed = 0;
     for entry in fs::read_dir("/proc").unwrap().flatten() {
@@ -105,99 +105,99 @@ pub fn kill_dpkg_of(system: &System) {
     assert_eq!(killed, 1);
 }
 
-pub fn quietly(command: &mut Command) -> Child {
+pub fn spawn_quietly(command: &mut Command) -> Child {
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 
 /// Starts a real dpkg that holds its lock and blocks in a postinst until the test writes to the
 /// FIFO `/go`.
-async fn dpkg_at_work(system: &System) -> Child {
+async fn spawn_blocked_dpkg(system: &System) -> Child {
     let fifo = system.root().join("go");
     run(Command::new("mkfifo").arg(&fifo));
     let wait = ": > /at-work; read go < /go";
-    let folder = open_dir();
-    let deb = Package::new("slow", "1.0").script("postinst", wait).build(folder.path());
-    let child = quietly(system.dpkg().arg("-i").arg(deb));
-    let at_work = system.root().join("at-work");
-    until("dpkg runs the postinst", || at_work.exists()).await;
+    let dir = readable_temp_dir();
+    let deb = Package::new("slow", "1.0").script("postinst", wait).build(dir.path());
+    let child = spawn_quietly(system.dpkg().arg("-i").arg(deb));
+    let marker = system.root().join("at-work");
+    wait_until("dpkg runs the postinst", || marker.exists()).await;
     child
 }
 
 #[tokio::test]
-async fn another_package_manager_at_work_refuses_the_plan_and_is_named() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
-    let mut dpkg = dpkg_at_work(&system).await;
-    let reason = refused(apply(&system, &plan.id).await);
+async fn a_plan_is_refused_while_another_package_manager_runs_and_the_refusal_names_it() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
+    let mut dpkg = spawn_blocked_dpkg(&system).await;
+    let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains(&format!("dpkg (pid {})", dpkg.id())), "{reason}");
     assert!(reason.contains("var/lib/dpkg/lock"), "{reason}");
     assert_eq!(system.version("alpha"), "ii 1.0");
 
     fs::write(system.root().join("go"), "go\n").unwrap();
     assert!(dpkg.wait().unwrap().success());
-    plans::forget_result(&system.layout, &plan.id, Way::There).unwrap();
+    plans::clear_result(&system.layout, &plan.id, Direction::Apply).unwrap();
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
 }
 
 #[tokio::test]
-async fn a_plan_waits_for_another_package_manager_that_ends_in_time() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
-    let mut dpkg = dpkg_at_work(&system).await;
+async fn a_plan_waits_for_another_package_manager_that_exits_in_time() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
+    let mut dpkg = spawn_blocked_dpkg(&system).await;
     let go = system.root().join("go");
-    plans::count_attempts(&system.layout, &plan.id, Way::There, 1).unwrap();
-    let transaction = transact(&system.layout, &plan.id, Way::There, PATIENCE);
+    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
+    let transaction = run_transaction(&system.layout, &plan.id, Direction::Apply, WAIT_TIMEOUT);
     let daily = system.root().join("var/lib/apt/daily_lock");
     let end = async {
-        until("the transaction waits", || daily.exists()).await;
+        wait_until("the transaction waits", || daily.exists()).await;
         tokio::task::spawn_blocking(move || fs::write(go, "go\n").unwrap()).await.unwrap();
     };
     let (report, ()) = tokio::join!(transaction, end);
-    assert_eq!(report.unwrap(), Outcome::Complete);
+    assert_eq!(report.unwrap(), TransactionOutcome::Complete);
     assert!(dpkg.wait().unwrap().success());
 }
 
 #[tokio::test]
 async fn the_daily_jobs_of_apt_are_waited_for() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     let lock = fs::File::create(system.root().join("var/lib/apt/daily_lock")).unwrap();
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).unwrap();
-    let reason = refused(apply(&system, &plan.id).await);
+    let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains(&format!("(pid {})", std::process::id())), "{reason}");
     assert!(reason.contains("daily_lock"), "{reason}");
 }
 
 #[tokio::test]
 async fn an_unprivileged_user_who_holds_the_daily_lock_is_not_waited_for() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     let lock = fs::File::create(system.root().join("var/lib/apt/daily_lock")).unwrap();
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).unwrap();
     // The child inherits the only descriptor of the lock, and ends when its input is closed.
     let mut user =
         Command::new("cat").uid(65534).stdin(Stdio::piped()).stderr(lock).spawn().unwrap();
-    let outcome = transact(&system.layout, &plan.id, Way::There, PATIENCE).await;
+    let outcome = run_transaction(&system.layout, &plan.id, Direction::Apply, WAIT_TIMEOUT).await;
     user.wait().unwrap();
-    assert_eq!(outcome.unwrap(), Outcome::Complete);
+    assert_eq!(outcome.unwrap(), TransactionOutcome::Complete);
 }
 
 #[tokio::test]
-async fn a_second_attempt_that_cannot_go_on_has_failed_not_refused() {
-    let (_archive, system) = updated();
-    let plan = staged(&system).await;
-    plans::count_attempts(&system.layout, &plan.id, Way::There, 1).unwrap();
-    fs::remove_dir_all(system.layout.plan(&plan.id).join("debs")).unwrap();
-    let reason = failed(apply(&system, &plan.id).await);
+async fn a_second_attempt_that_cannot_proceed_is_a_failure_not_a_refusal() {
+    let (_archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
+    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
+    fs::remove_dir_all(system.layout.plan_dir(&plan.id).join("debs")).unwrap();
+    let reason = failure_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("cannot be read"), "{reason}");
 }
 
 #[tokio::test]
-async fn what_was_cut_off_after_dpkg_had_noted_the_new_version_is_unpacked_again() {
-    let (archive, system) = updated();
-    let plan = staged(&system).await;
+async fn a_package_left_half_installed_at_the_new_version_is_unpacked_again() {
+    let (archive, system) = system_with_updates();
+    let plan = check_and_stage(&system).await;
     drop(archive);
-    plans::count_attempts(&system.layout, &plan.id, Way::There, 1).unwrap();
+    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
     // In the state written below, apt sees 1.1 and has nothing to upgrade, but dpkg refuses to
     // configure the package.
     let path = "var/lib/dpkg/status";
@@ -221,7 +221,7 @@ async fn what_was_cut_off_after_dpkg_had_noted_the_new_version_is_unpacked_again
 
 /// The OOM killer picks the largest process, so apt-get can die while its dpkg keeps running.
 #[tokio::test]
-async fn a_dpkg_that_goes_on_without_its_apt_get_is_waited_for() {
+async fn a_dpkg_that_outlives_its_apt_get_is_waited_for() {
     let archive = Archive::with(&[Package::new("alpha", "1.0"), Package::new("beta", "1.0")]);
     let system = System::with(&archive, &["alpha", "beta"]);
     // dpkg exits when it next reports to the killed apt-get. The postinst then runs again, and must
@@ -231,13 +231,13 @@ async fn a_dpkg_that_goes_on_without_its_apt_get_is_waited_for() {
         Package::new("alpha", "1.1").script("postinst", wait),
         Package::new("beta", "1.1"),
     ]);
-    let plan = staged(&system).await;
+    let plan = check_and_stage(&system).await;
     let fifo = system.root().join("go");
     run(Command::new("mkfifo").arg(&fifo));
     let kill = async {
-        until("dpkg runs the postinst", || system.root().join("at-work").exists()).await;
-        let lists = system.layout.plan(&plan.id).join("lists");
-        kill_apt_get_with(&lists.display().to_string());
+        wait_until("dpkg runs the postinst", || system.root().join("at-work").exists()).await;
+        let lists = system.layout.plan_dir(&plan.id).join("lists");
+        kill_apt_get(&lists.display().to_string());
         // Long enough that a transaction that did not wait for dpkg would already have retried.
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         tokio::task::spawn_blocking(move || fs::write(fifo, "go\n")).await.unwrap().unwrap();
@@ -251,7 +251,7 @@ async fn a_dpkg_that_goes_on_without_its_apt_get_is_waited_for() {
 }
 
 /// Kills the apt-get whose command line contains `argument`, but not its child processes.
-fn kill_apt_get_with(word: &str) {
+fn kill_apt_get(argument: &str) {
     let mut killed = 0;
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
@@ -259,7 +259,7 @@ fn kill_apt_get_with(word: &str) {
         };
         let command = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let command = String::from_utf8_lossy(&command);
-        if command.starts_with("apt-get\0") && command.contains(word) {
+        if command.starts_with("apt-get\0") && command.contains(argument) {
             let pid = rustix::process::Pid::from_raw(pid).unwrap();
             rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
             killed += 1;

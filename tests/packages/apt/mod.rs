@@ -4,95 +4,95 @@
 // The tests spawn the real package tools, and helpers fail a test by panicking.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, clippy::expect_used)]
 
-mod admins;
 mod applying;
 mod archive;
 mod broken_sources;
+mod canary_followers;
 mod checks;
-mod choosing;
-mod descriptions;
+mod common_setups;
+mod conflicting_options;
 mod disk;
+mod distribution_upgrades;
+mod duplicate_versions;
 mod evidence;
-mod exact;
-mod followers;
-mod hardships;
+mod exact_rollback;
 mod hooks;
 mod interruptions;
 mod kernels;
-mod people;
+mod plan_details;
 mod releases;
 mod removals;
 mod requested_rollback;
+mod rollback;
+mod rollback_edge_cases;
+mod selection;
 mod snapshots;
 mod space;
 mod staging;
 mod system;
-mod twins;
 mod ubuntu;
-mod undoing;
-mod upgrades;
 mod variants;
 
 use std::{fs, path::Path, time::Duration};
 
 use archive::{Archive, Package};
-use lockkeeper_api::executor::{ApplyReport, UndoReport};
-use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::{PackageChange, Plan, PlanId};
-use lockkeeper_executor::packages::{apply::apply_report, undo::undo_report};
-use lockkeeper_executor::packages::{run::transact, stage::stage};
+use lockkeeper_executor::packages::{apply::apply_report, undo::rollback_report};
+use lockkeeper_executor::packages::{stage::stage, transaction::run_transaction};
 use lockkeeper_host::clock;
-use lockkeeper_packages::apt::plans::{self, Outcome, Way};
+use lockkeeper_packages::apt::plans::{self, Direction, TransactionOutcome};
 use system::System;
 
-use crate::checking::{check, check_by};
+use crate::checking::{check, check_with};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until `condition` holds, and fails the test after `WAIT_TIMEOUT`.
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = clock::since_boot() + PATIENCE;
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = clock::since_boot() + WAIT_TIMEOUT;
     while !condition() {
-        assert!(clock::since_boot() < deadline, "timed out waiting until {what}");
+        assert!(clock::since_boot() < deadline, "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn plan(system: &System) -> Plan {
+async fn check_for_plan(system: &System) -> Plan {
     check(&system.layout).await.unwrap().plan.expect("a plan")
 }
 
-async fn staged(system: &System) -> Plan {
-    let plan = plan(system).await;
-    stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
+async fn check_and_stage(system: &System) -> Plan {
+    let plan = check_for_plan(system).await;
+    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     plan
 }
 
 /// Counts an attempt and installs the plan, as the executor and its transient unit do.
 async fn apply(system: &System, id: &PlanId) -> ApplyReport {
-    apply_report(attempt(system, id, Way::There).await)
+    apply_report(run_attempt(system, id, Direction::Apply).await)
 }
 
 /// Counts an attempt and rolls the plan back, as the executor and its transient unit do.
-async fn undo(system: &System, id: &PlanId) -> UndoReport {
-    undo_report(attempt(system, id, Way::Back).await)
+async fn roll_back(system: &System, id: &PlanId) -> RollbackReport {
+    rollback_report(run_attempt(system, id, Direction::Rollback).await)
 }
 
-async fn attempt(system: &System, id: &PlanId, way: Way) -> Outcome {
+async fn run_attempt(system: &System, id: &PlanId, direction: Direction) -> TransactionOutcome {
     let layout = &system.layout;
-    let before = plans::attempts(layout, id, way).unwrap();
-    plans::count_attempts(layout, id, way, before + 1).unwrap();
-    transact(layout, id, way, Duration::from_secs(1)).await.unwrap()
+    let before = plans::attempts(layout, id, direction).unwrap();
+    plans::set_attempts(layout, id, direction, before + 1).unwrap();
+    run_transaction(layout, id, direction, Duration::from_secs(1)).await.unwrap()
 }
 
-fn refused(report: ApplyReport) -> String {
+fn refusal_reason(report: ApplyReport) -> String {
     match report {
         ApplyReport::Refused { reason } => reason,
         other => panic!("{other:?}"),
     }
 }
 
-fn failed(report: ApplyReport) -> String {
+fn failure_reason(report: ApplyReport) -> String {
     match report {
         ApplyReport::Failed { reason, .. } => reason,
         other => panic!("{other:?}"),
@@ -100,13 +100,13 @@ fn failed(report: ApplyReport) -> String {
 }
 
 /// Formats each package of a plan as `name old-version new-version`.
-fn changes(plan: &Plan) -> Vec<String> {
+fn version_changes(plan: &Plan) -> Vec<String> {
     let from = |p: &PackageChange| p.from.clone().unwrap_or_default();
     plan.packages.iter().map(|p| format!("{} {} {}", p.name, from(p), p.to)).collect()
 }
 
-fn files(folder: &Path) -> Vec<String> {
-    let mut names: Vec<_> = fs::read_dir(folder)
+fn file_names(dir: &Path) -> Vec<String> {
+    let mut names: Vec<_> = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
@@ -116,7 +116,7 @@ fn files(folder: &Path) -> Vec<String> {
 
 /// Returns a system with alpha, beta and gamma at 1.0, and an archive that offers 1.1 of each. beta
 /// 1.1 adds a dependency on delta.
-fn updated() -> (Archive, System) {
+fn system_with_updates() -> (Archive, System) {
     let beta = Package::new("beta", "1:1.0").arch("amd64");
     let archive =
         Archive::with(&[Package::new("alpha", "1.0"), beta.clone(), Package::new("gamma", "1.0")]);

@@ -7,57 +7,57 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_api::executor::{ApplyReport, CheckReport};
-use lockkeeper_config::settings::{Channel, Packages, Settings, WithoutWayBack};
+use lockkeeper_config::settings::{ChannelSettings, NoRollbackPolicy, PackageSettings, Settings};
 use lockkeeper_core::{
     channel::{
         archive,
-        followed::Report,
-        listing::{Back, Offer},
-        release::{self, Release, Set},
+        listing::{RecallAction, ReleaseOffer},
+        release::{self, Release, ReleaseSet},
+        release_state::ChannelReport,
         rollout::Rollout,
     },
     packages::{
-        choice::{Code, Origins},
+        choice::{KeepBackCode, Origins},
         plan::{Plan, SystemImage},
     },
 };
 use lockkeeper_executor::{
-    Rules,
-    channel::{self, Places},
+    UpdateSettings,
+    channel::{self, ChannelDirs},
     packages::{apply as verb, check, describe::describe, stage::stage},
 };
 use lockkeeper_host::clock;
 use lockkeeper_packages::{self as managers, plans};
-use lockkeeper_publish::{Lifetimes, Publisher};
+use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
 use semver::Version;
-use support::server::Server;
+use support::server::FileServer;
 use tempfile::TempDir;
 
 use super::{
     apply,
-    archive::{Archive, Package, open_dir},
-    changes,
+    archive::{Archive, Package, readable_temp_dir},
     system::System,
     variants::{enable_variant, preferred_build},
+    version_changes,
 };
 
-const CHOICE: &str = "of the test";
+const RULES_ID: &str = "of the test";
 
 /// A release channel, an apt archive, and a node that follows the channel.
-struct Fleet {
+struct ChannelFixture {
     dir: TempDir,
     archive: Archive,
     node: System,
 }
 
 /// Returns a release's package set for the host's distribution and architecture.
-async fn set(packages: Vec<release::Package>) -> Set {
-    let (distribution, arch) = managers::this_system().await.unwrap();
+async fn host_package_set(packages: Vec<release::ReleasePackage>) -> ReleaseSet {
+    let (distribution, arch) = managers::distribution_and_arch().await.unwrap();
     let (id, codename, archives) = (distribution.id, distribution.codename, Vec::new());
-    Set { distribution: id, codename, arch, archives, packages, image: None }
+    ReleaseSet { distribution: id, codename, arch, archives, packages, image: None }
 }
 
-impl Fleet {
+impl ChannelFixture {
     /// Installs alpha and beta at 1.0. The archive also has 1.1 and 1.2 of both.
     async fn new() -> Self {
         let both = |version: &str| ["alpha", "beta"].map(|name| Package::new(name, version));
@@ -67,46 +67,51 @@ impl Fleet {
         archive.publish(&both("1.2"));
         let dir = tempfile::tempdir().unwrap();
         let names = ["stable".to_owned()];
-        let folder = dir.path().join("channel");
-        let lasting = Lifetimes::default();
-        Publisher::create(&folder, &names, (1, 1), lasting, clock::wall()).await.unwrap();
+        let channel_dir = dir.path().join("channel");
+        let lifetimes = SignatureLifetimes::default();
+        ChannelPublisher::create(&channel_dir, &names, (1, 1), lifetimes, clock::wall())
+            .await
+            .unwrap();
         Self { dir, archive, node }
     }
 
-    fn publisher(&self) -> Publisher {
-        Publisher::open(&self.dir.path().join("channel"), Lifetimes::default()).unwrap()
+    fn publisher(&self) -> ChannelPublisher {
+        ChannelPublisher::open(&self.dir.path().join("channel"), SignatureLifetimes::default())
+            .unwrap()
     }
 
     /// Publishes a release of the given `(name, version)` packages from the archive, and offers it
     /// to all nodes.
-    async fn release(&self, version: &str, packages: &[(&str, &str)]) {
-        let found = packages.iter().map(|(name, version)| self.package(name, version));
-        self.release_of(version, found.collect()).await;
+    async fn publish_release(&self, version: &str, packages: &[(&str, &str)]) {
+        let found = packages.iter().map(|(name, version)| self.archive_package(name, version));
+        self.publish_packages(version, found.collect()).await;
     }
 
-    async fn release_of(&self, version: &str, packages: Vec<release::Package>) {
-        self.release_with(version, packages, Vec::new()).await;
+    async fn publish_packages(&self, version: &str, packages: Vec<release::ReleasePackage>) {
+        self.publish_with_archives(version, packages, Vec::new()).await;
     }
 
-    async fn release_with(
+    async fn publish_with_archives(
         &self,
         version: &str,
-        packages: Vec<release::Package>,
+        packages: Vec<release::ReleasePackage>,
         archives: Vec<archive::Archive>,
     ) {
-        self.put(version, Set { archives, ..set(packages).await }).await;
+        self.publish_set(version, ReleaseSet { archives, ..host_package_set(packages).await })
+            .await;
     }
 
-    async fn put(&self, version: &str, set: Set) {
+    async fn publish_set(&self, version: &str, set: ReleaseSet) {
         let version = Version::parse(version).unwrap();
         let release = Release::new(version.clone(), Timestamp::UNIX_EPOCH, vec![set]);
         let mut publisher = self.publisher();
         publisher.put_release(&release).unwrap();
         publisher.commit(clock::wall()).await.unwrap();
-        self.list(|offers| offers.push(Offer::new(version, Rollout::EVERYBODY))).await;
+        self.edit_offers(|offers| offers.push(ReleaseOffer::new(version, Rollout::ALL_NODES)))
+            .await;
     }
 
-    async fn list(&self, change: impl FnOnce(&mut Vec<Offer>)) {
+    async fn edit_offers(&self, change: impl FnOnce(&mut Vec<ReleaseOffer>)) {
         let mut publisher = self.publisher();
         let mut listing = publisher.listing("stable").unwrap();
         change(&mut listing.releases);
@@ -115,19 +120,19 @@ impl Fleet {
     }
 
     /// Returns a package's release entry, with the digest and size from the archive's index.
-    fn package(&self, name: &str, version: &str) -> release::Package {
+    fn archive_package(&self, name: &str, version: &str) -> release::ReleasePackage {
         let index = fs::read_to_string(self.archive.path().join("Packages")).unwrap();
         let fields = |stanza: &str| -> BTreeMap<String, String> {
             let pairs = stanza.lines().filter_map(|line| line.split_once(": "));
             pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
         };
         let mut all = index.split("\n\n").map(fields);
-        let is_it = |fields: &BTreeMap<String, String>| {
+        let is_match = |fields: &BTreeMap<String, String>| {
             fields.get("Package").is_some_and(|found| found == name)
                 && fields.get("Version").is_some_and(|found| found == version)
         };
-        let found = all.find(is_it).unwrap();
-        release::Package {
+        let found = all.find(is_match).unwrap();
+        release::ReleasePackage {
             name: name.to_owned(),
             arch: found["Architecture"].clone(),
             version: version.to_owned(),
@@ -136,14 +141,14 @@ impl Fleet {
         }
     }
 
-    fn places(&self) -> Places {
+    fn places(&self) -> ChannelDirs {
         let spool: PathBuf = self.dir.path().join("channel/public");
-        Places { spool, memory: self.dir.path().join("memory") }
+        ChannelDirs { spool, state_dir: self.dir.path().join("memory") }
     }
 
     /// Checks for updates as the executor's `Check` method does.
-    async fn check(&self) -> (CheckReport, Report) {
-        let followed = Channel {
+    async fn check(&self) -> (CheckReport, ChannelReport) {
+        let followed = ChannelSettings {
             name: "stable".to_owned(),
             urls: Vec::new(),
             root: self.dir.path().join("channel/public/metadata/1.root.json"),
@@ -151,17 +156,17 @@ impl Fleet {
             pacer: None,
             within: None,
         };
-        let packages = Packages { origins: Origins::All, ..Settings::default().packages };
-        let rules = Rules {
+        let packages = PackageSettings { origins: Origins::All, ..Settings::default().packages };
+        let rules = UpdateSettings {
             packages,
-            follow: None,
-            choice: CHOICE.to_owned(),
+            canary_group: None,
+            selection_fingerprint: RULES_ID.to_owned(),
             containers: Settings::default().containers,
             channel: Some(followed),
             download: Settings::default().download,
         };
         let (layout, places) = (&self.node.layout, self.places());
-        let mut following = channel::follow(
+        let mut following = channel::evaluate_channel(
             layout,
             &places,
             rules.channel.as_ref().unwrap(),
@@ -170,62 +175,68 @@ impl Fleet {
         )
         .await
         .unwrap();
-        following.note(&places).unwrap();
+        following.save_allowed_release(&places).unwrap();
         let report = check::check(layout, &rules, None, Some(&mut following)).await.unwrap();
-        let release = following.settled(&places, report.plan.as_ref()).unwrap();
+        let release = following.into_report(&places, report.plan.as_ref()).unwrap();
         (report, release)
     }
 
-    async fn install(&self, plan: &Plan) {
-        stage(&self.node.layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
+    async fn stage_and_apply(&self, plan: &Plan) {
+        stage(&self.node.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
         assert_eq!(apply(&self.node, &plan.id).await, ApplyReport::Applied);
     }
 
     /// Checks for updates, installs the plan, and returns the channel report of a second check.
-    async fn update(&self) -> Report {
+    async fn update(&self) -> ChannelReport {
         let plan = self.check().await.0.plan.expect("a plan");
-        self.install(&plan).await;
+        self.stage_and_apply(&plan).await;
         let (report, release) = self.check().await;
         assert_eq!(report.plan, None);
         release
     }
 
-    fn has(&self) -> [String; 2] {
+    fn installed_versions(&self) -> [String; 2] {
         ["alpha", "beta"].map(|name| self.node.version(name)[3..].to_owned())
     }
 }
 
-fn runs(report: &Report) -> Option<String> {
+fn current_release(report: &ChannelReport) -> Option<String> {
     report.current.as_ref().map(ToString::to_string)
 }
 
 /// Formats each package that the release keeps back as `name version: reason`.
-fn kept(report: &CheckReport) -> Vec<String> {
-    let by_release = report.kept_back.iter().filter(|kept| kept.why.code == Code::Release);
+fn kept_back_by_release(report: &CheckReport) -> Vec<String> {
+    let by_release = report.kept_back.iter().filter(|kept| kept.why.code == KeepBackCode::Release);
     by_release.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect()
 }
 
 #[tokio::test]
-async fn exactly_the_release_is_installed_and_then_it_is_known_to_run() {
-    let fleet = Fleet::new().await;
-    let (report, release) = fleet.check().await;
+async fn exactly_the_release_is_installed_and_then_reported_as_current() {
+    let fixture = ChannelFixture::new().await;
+    let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None, "nothing is planned without a release");
     let none = "stable has no release for this node";
-    assert_eq!(kept(&report), [format!("alpha 1.2: {none}"), format!("beta 1.2: {none}")]);
-    assert_eq!((runs(&release), release.target), (None, None));
-
-    fleet.release("1.0.0", &[("alpha", "1.1")]).await;
-    let (report, release) = fleet.check().await;
-    let plan = report.plan.clone().unwrap();
-    assert_eq!(changes(&plan), ["alpha 1.0 1.1"]);
-    assert_eq!(kept(&report), ["beta 1.2: release 1.0.0 of stable does not have it"]);
-    assert_eq!((runs(&release), release.target), (None, Some(Version::new(1, 0, 0))));
-    let release = fleet.update().await;
-    assert_eq!(fleet.has(), ["1.1", "1.0"]);
-    assert_eq!((runs(&release).as_deref(), release.target), (Some("1.0.0"), None));
-    let (report, _) = fleet.check().await;
     assert_eq!(
-        kept(&report),
+        kept_back_by_release(&report),
+        [format!("alpha 1.2: {none}"), format!("beta 1.2: {none}")]
+    );
+    assert_eq!((current_release(&release), release.target), (None, None));
+
+    fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
+    let (report, release) = fixture.check().await;
+    let plan = report.plan.clone().unwrap();
+    assert_eq!(version_changes(&plan), ["alpha 1.0 1.1"]);
+    assert_eq!(
+        kept_back_by_release(&report),
+        ["beta 1.2: release 1.0.0 of stable does not have it"]
+    );
+    assert_eq!((current_release(&release), release.target), (None, Some(Version::new(1, 0, 0))));
+    let release = fixture.update().await;
+    assert_eq!(fixture.installed_versions(), ["1.1", "1.0"]);
+    assert_eq!((current_release(&release).as_deref(), release.target), (Some("1.0.0"), None));
+    let (report, _) = fixture.check().await;
+    assert_eq!(
+        kept_back_by_release(&report),
         [
             "alpha 1.2: release 1.0.0 of stable has 1.1",
             "beta 1.2: release 1.0.0 of stable does not have it"
@@ -234,285 +245,331 @@ async fn exactly_the_release_is_installed_and_then_it_is_known_to_run() {
 }
 
 #[tokio::test]
-async fn a_release_that_is_withdrawn_is_not_on_offer_any_more_and_is_left_only_to_where_it_is_said()
-{
-    let fleet = Fleet::new().await;
-    fleet.release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
-    fleet.update().await;
-    fleet.release("2.0.0", &[("alpha", "1.2"), ("beta", "1.2")]).await;
-    assert!(fleet.check().await.0.plan.is_some());
-    let recall = |offers: &mut Vec<Offer>| offers[1].recalled = Some("eats disks".to_owned());
-    fleet.list(recall).await;
-    let (report, release) = fleet.check().await;
+async fn a_recalled_release_is_not_offered_and_is_downgraded_only_if_the_channel_says_so() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    fixture.update().await;
+    fixture.publish_release("2.0.0", &[("alpha", "1.2"), ("beta", "1.2")]).await;
+    assert!(fixture.check().await.0.plan.is_some());
+    let recall =
+        |offers: &mut Vec<ReleaseOffer>| offers[1].recalled = Some("eats disks".to_owned());
+    fixture.edit_offers(recall).await;
+    let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None, "the release was recalled before it was installed");
     assert_eq!(release.held, ["2.0.0 was recalled: eats disks"]);
-    assert_eq!(runs(&release).as_deref(), Some("1.0.0"));
+    assert_eq!(current_release(&release).as_deref(), Some("1.0.0"));
 
-    fleet.list(|offers| offers[1].recalled = None).await;
-    assert_eq!(runs(&fleet.update().await).as_deref(), Some("2.0.0"));
-    fleet.list(recall).await;
-    let (report, release) = fleet.check().await;
+    fixture.edit_offers(|offers| offers[1].recalled = None).await;
+    assert_eq!(current_release(&fixture.update().await).as_deref(), Some("2.0.0"));
+    fixture.edit_offers(recall).await;
+    let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None, "the channel does not allow a downgrade");
-    assert_eq!(runs(&release).as_deref(), Some("2.0.0"));
-    fleet.list(|offers| offers[0].downgrade = true).await;
-    let plan = fleet.check().await.0.plan.unwrap();
-    assert_eq!(changes(&plan), ["alpha 1.2 1.1", "beta 1.2 1.1"]);
-    assert_eq!(runs(&fleet.update().await).as_deref(), Some("1.0.0"));
-    assert_eq!(fleet.has(), ["1.1", "1.1"]);
+    assert_eq!(current_release(&release).as_deref(), Some("2.0.0"));
+    fixture.edit_offers(|offers| offers[0].downgrade = true).await;
+    let plan = fixture.check().await.0.plan.unwrap();
+    assert_eq!(version_changes(&plan), ["alpha 1.2 1.1", "beta 1.2 1.1"]);
+    assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.0"));
+    assert_eq!(fixture.installed_versions(), ["1.1", "1.1"]);
 }
 
 #[tokio::test]
-async fn another_file_of_the_same_version_is_not_the_release() {
-    let fleet = Fleet::new().await;
-    let swapped = release::Package { sha256: "ab".repeat(32), ..fleet.package("alpha", "1.2") };
-    fleet.release_of("1.0.0", vec![swapped, fleet.package("beta", "1.1")]).await;
-    let (report, _) = fleet.check().await;
-    assert_eq!(changes(report.plan.as_ref().unwrap()), ["beta 1.0 1.1"]);
-    let said = "the archive's file of it is not the one that release 1.0.0 of stable has";
-    assert!(kept(&report).iter().any(|kept| kept.ends_with(said)), "{:?}", kept(&report));
-    let release = fleet.update().await;
-    assert_eq!(release.lacks, ["alpha:all 1.2"]);
-    assert_eq!(runs(&release), None, "the release is only partly installed");
+async fn a_package_whose_digest_differs_from_the_release_is_kept_back() {
+    let fixture = ChannelFixture::new().await;
+    let swapped = release::ReleasePackage {
+        sha256: "ab".repeat(32),
+        ..fixture.archive_package("alpha", "1.2")
+    };
+    fixture.publish_packages("1.0.0", vec![swapped, fixture.archive_package("beta", "1.1")]).await;
+    let (report, _) = fixture.check().await;
+    assert_eq!(version_changes(report.plan.as_ref().unwrap()), ["beta 1.0 1.1"]);
+    let expected = "the archive's file of it is not the one that release 1.0.0 of stable has";
+    assert!(
+        kept_back_by_release(&report).iter().any(|kept| kept.ends_with(expected)),
+        "{:?}",
+        kept_back_by_release(&report)
+    );
+    let release = fixture.update().await;
+    assert_eq!(release.unavailable, ["alpha:all 1.2"]);
+    assert_eq!(current_release(&release), None, "the release is only partly installed");
 }
 
 #[tokio::test]
-async fn what_the_archive_has_no_more_is_named_and_the_release_does_not_count_as_installed() {
-    let fleet = Fleet::new().await;
-    let gone = release::Package { version: "1.0.5".to_owned(), ..fleet.package("beta", "1.1") };
-    fleet.release_of("1.0.0", vec![fleet.package("alpha", "1.1"), gone]).await;
-    let release = fleet.update().await;
-    assert_eq!((runs(&release), release.lacks), (None, vec!["beta:all 1.0.5".to_owned()]));
+async fn a_package_missing_from_the_archive_is_reported_and_leaves_the_release_incomplete() {
+    let fixture = ChannelFixture::new().await;
+    let gone = release::ReleasePackage {
+        version: "1.0.5".to_owned(),
+        ..fixture.archive_package("beta", "1.1")
+    };
+    fixture.publish_packages("1.0.0", vec![fixture.archive_package("alpha", "1.1"), gone]).await;
+    let release = fixture.update().await;
+    assert_eq!(
+        (current_release(&release), release.unavailable),
+        (None, vec!["beta:all 1.0.5".to_owned()])
+    );
     // A newer version that an admin has installed satisfies the release.
-    fleet.node.apt(&["update"]);
-    fleet.node.apt(&["install", "beta=1.1"]);
-    let (_, release) = fleet.check().await;
-    assert_eq!((runs(&release).as_deref(), release.lacks), (Some("1.0.0"), vec![]));
+    fixture.node.apt(&["update"]);
+    fixture.node.apt(&["install", "beta=1.1"]);
+    let (_, release) = fixture.check().await;
+    assert_eq!(
+        (current_release(&release).as_deref(), release.unavailable),
+        (Some("1.0.0"), vec![])
+    );
 }
 
 #[tokio::test]
-async fn a_machine_whose_packages_are_newer_than_those_of_a_barrier_has_passed_it() {
-    let fleet = Fleet::new().await;
-    let gone = release::Package { version: "1.0.5".to_owned(), ..fleet.package("beta", "1.1") };
-    fleet.release_of("1.0.0", vec![gone]).await;
-    fleet.list(|offers| offers[0].barrier = Some("new format".to_owned())).await;
-    fleet.release("2.0.0", &[("alpha", "1.1"), ("beta", "1.2")]).await;
-    let (report, release) = fleet.check().await;
-    assert_eq!((report.plan, runs(&release)), (None, None));
-    fleet.node.apt(&["update"]);
-    fleet.node.apt(&["install", "beta=1.1"]);
-    assert_eq!(runs(&fleet.check().await.1).as_deref(), Some("1.0.0"));
-    assert_eq!(changes(&fleet.check().await.0.plan.unwrap()), ["alpha 1.0 1.1", "beta 1.1 1.2"]);
+async fn a_node_with_newer_packages_than_a_barrier_release_has_passed_the_barrier() {
+    let fixture = ChannelFixture::new().await;
+    let gone = release::ReleasePackage {
+        version: "1.0.5".to_owned(),
+        ..fixture.archive_package("beta", "1.1")
+    };
+    fixture.publish_packages("1.0.0", vec![gone]).await;
+    fixture.edit_offers(|offers| offers[0].barrier = Some("new format".to_owned())).await;
+    fixture.publish_release("2.0.0", &[("alpha", "1.1"), ("beta", "1.2")]).await;
+    let (report, release) = fixture.check().await;
+    assert_eq!((report.plan, current_release(&release)), (None, None));
+    fixture.node.apt(&["update"]);
+    fixture.node.apt(&["install", "beta=1.1"]);
+    assert_eq!(current_release(&fixture.check().await.1).as_deref(), Some("1.0.0"));
+    assert_eq!(
+        version_changes(&fixture.check().await.0.plan.unwrap()),
+        ["alpha 1.0 1.1", "beta 1.1 1.2"]
+    );
 }
 
 #[tokio::test]
-async fn what_is_held_by_the_admin_does_not_keep_a_release_from_counting() {
-    let fleet = Fleet::new().await;
-    fleet.node.mark(&["hold", "beta"]);
-    fleet.release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
-    let release = fleet.update().await;
-    assert_eq!((runs(&release).as_deref(), release.lacks), (Some("1.0.0"), vec![]));
-    assert_eq!(fleet.has(), ["1.1", "1.0"]);
+async fn a_release_counts_as_installed_despite_a_held_package() {
+    let fixture = ChannelFixture::new().await;
+    fixture.node.apt_mark(&["hold", "beta"]);
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    let release = fixture.update().await;
+    assert_eq!(
+        (current_release(&release).as_deref(), release.unavailable),
+        (Some("1.0.0"), vec![])
+    );
+    assert_eq!(fixture.installed_versions(), ["1.1", "1.0"]);
 }
 
 #[tokio::test]
-async fn a_channel_that_nobody_signs_any_more_stops_all_installs() {
-    let fleet = Fleet::new().await;
-    fleet.release("1.0.0", &[("alpha", "1.1")]).await;
-    let plan = fleet.check().await.0.plan.unwrap();
-    let layout = &fleet.node.layout;
-    let of = describe(layout, &plan.id).await.unwrap().release;
-    assert_eq!(of, Some(Version::new(1, 0, 0)));
-    let until = plans::source(layout, &plan.id).unwrap().unwrap().until;
-    let places = fleet.places();
-    let against = |now| {
-        verb::against(layout, &plan.id, Some(CHOICE), Some(&places), now)
+async fn expired_channel_metadata_blocks_all_installs() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
+    let plan = fixture.check().await.0.plan.unwrap();
+    let layout = &fixture.node.layout;
+    let plan_release = describe(layout, &plan.id).await.unwrap().release;
+    assert_eq!(plan_release, Some(Version::new(1, 0, 0)));
+    let expiry = plans::release_source(layout, &plan.id).unwrap().unwrap().until;
+    let places = fixture.places();
+    let find_blocker = |now| {
+        verb::policy_blocker(layout, &plan.id, Some(RULES_ID), Some(&places), now)
             .unwrap()
             .map(|why| why.to_string())
     };
-    assert_eq!(against(until - Duration::from_secs(1)), None);
-    let said = against(until).unwrap();
-    assert!(said.starts_with("the channel that release 1.0.0 is of has expired at "), "{said}");
+    assert_eq!(find_blocker(expiry - Duration::from_secs(1)), None);
+    let blocker = find_blocker(expiry).unwrap();
+    assert!(
+        blocker.starts_with("the channel that release 1.0.0 is of has expired at "),
+        "{blocker}"
+    );
     // Metadata is valid for two weeks, so metadata signed three weeks ago has expired.
     let long_ago = clock::wall() - Duration::from_secs(21 * 24 * 3600);
-    fleet.publisher().refresh(long_ago).await.unwrap();
-    let (report, release) = fleet.check().await;
+    fixture.publisher().refresh(long_ago).await.unwrap();
+    let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
     let problem = release.problem.unwrap();
     assert!(problem.contains("it has expired"), "{problem}");
-    assert!(kept(&report).iter().all(|kept| kept.contains("is not believed any more")));
+    assert!(
+        kept_back_by_release(&report).iter().all(|kept| kept.contains("is not believed any more"))
+    );
 }
 
 #[tokio::test]
-async fn a_release_that_was_gone_back_from_is_not_offered_here_again() {
-    let fleet = Fleet::new().await;
-    fleet.release("1.0.0", &[("alpha", "1.1")]).await;
-    let plan = fleet.check().await.0.plan.unwrap();
-    channel::deny(&fleet.places(), &fleet.node.layout, &plan.id).unwrap();
-    let (report, release) = fleet.check().await;
+async fn a_rolled_back_release_is_not_offered_to_the_node_again() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
+    let plan = fixture.check().await.0.plan.unwrap();
+    channel::deny_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
+    let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
-    let said = "1.0.0 failed on this node (`rebootctl allow 1.0.0` lets it be tried again)";
-    assert_eq!(release.held, [said]);
-    let denials = fleet.places().recall().unwrap().denials();
+    let expected = "1.0.0 failed on this node (`rebootctl allow 1.0.0` lets it be tried again)";
+    assert_eq!(release.held, [expected]);
+    let denials = fixture.places().load_history().unwrap().denials();
     assert_eq!(denials, [(Version::new(1, 0, 0), [plan.id.clone()].into())].into());
-    fleet.places().forgive(&Version::new(1, 0, 0)).unwrap();
-    assert_eq!(fleet.check().await.0.plan.map(|again| again.id), Some(plan.id.clone()));
-    channel::deny(&fleet.places(), &fleet.node.layout, &plan.id).unwrap();
-    fleet.release("1.0.1", &[("alpha", "1.2")]).await;
-    assert_eq!(changes(&fleet.check().await.0.plan.unwrap()), ["alpha 1.0 1.2"]);
+    fixture.places().allow_release(&Version::new(1, 0, 0)).unwrap();
+    assert_eq!(fixture.check().await.0.plan.map(|again| again.id), Some(plan.id.clone()));
+    channel::deny_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
+    fixture.publish_release("1.0.1", &[("alpha", "1.2")]).await;
+    assert_eq!(version_changes(&fixture.check().await.0.plan.unwrap()), ["alpha 1.0 1.2"]);
 }
 
 #[tokio::test]
-async fn a_release_that_is_withdrawn_before_the_next_look_is_left_and_so_is_a_part_of_one() {
-    let fleet = Fleet::new().await;
-    fleet.release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
-    fleet.update().await;
-    let gone = release::Package { version: "1.3".to_owned(), ..fleet.package("beta", "1.2") };
-    for (version, packages, said) in [
-        ("2.0.0", vec![fleet.package("alpha", "1.2")], (Some("2.0.0"), None)),
-        ("3.0.0", vec![fleet.package("alpha", "1.2"), gone], (Some("1.0.0"), Some("3.0.0"))),
+async fn a_release_recalled_before_the_next_check_is_downgraded_even_if_partly_installed() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    fixture.update().await;
+    let gone = release::ReleasePackage {
+        version: "1.3".to_owned(),
+        ..fixture.archive_package("beta", "1.2")
+    };
+    for (version, packages, expected) in [
+        ("2.0.0", vec![fixture.archive_package("alpha", "1.2")], (Some("2.0.0"), None)),
+        (
+            "3.0.0",
+            vec![fixture.archive_package("alpha", "1.2"), gone],
+            (Some("1.0.0"), Some("3.0.0")),
+        ),
     ] {
-        fleet.release_of(version, packages).await;
-        let plan = fleet.check().await.0.plan.unwrap();
-        fleet.install(&plan).await;
-        channel::confirmed(&fleet.places(), &fleet.node.layout, &plan.id).unwrap();
-        let memory = fleet.places().recall().unwrap();
+        fixture.publish_packages(version, packages).await;
+        let plan = fixture.check().await.0.plan.unwrap();
+        fixture.stage_and_apply(&plan).await;
+        channel::confirm_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
+        let memory = fixture.places().load_history().unwrap();
         let text = |version: &Option<Version>| version.as_ref().map(ToString::to_string);
         let found = (text(&memory.current), text(&memory.partial));
-        assert_eq!((found.0.as_deref(), found.1.as_deref()), said);
-        fleet
-            .list(|offers| {
+        assert_eq!((found.0.as_deref(), found.1.as_deref()), expected);
+        fixture
+            .edit_offers(|offers| {
                 let last = offers.last_mut().unwrap();
                 last.recalled = Some("eats disks".to_owned());
-                last.back = Some(Back::To(Version::new(1, 0, 0)));
+                last.recall_action = Some(RecallAction::RollBackTo(Version::new(1, 0, 0)));
             })
             .await;
-        let plan = fleet.check().await.0.plan.unwrap();
-        assert_eq!(changes(&plan), ["alpha 1.2 1.1"]);
-        assert_eq!(runs(&fleet.update().await).as_deref(), Some("1.0.0"));
-        assert_eq!(fleet.places().recall().unwrap().partial, None);
+        let plan = fixture.check().await.0.plan.unwrap();
+        assert_eq!(version_changes(&plan), ["alpha 1.2 1.1"]);
+        assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.0"));
+        assert_eq!(fixture.places().load_history().unwrap().partial, None);
     }
 }
 
 #[tokio::test]
-async fn a_release_brings_the_archive_that_still_has_what_the_others_have_replaced() {
-    let mut fleet = Fleet::new().await;
-    fleet.node.layout = fleet.node.layout.limited(Some(1 << 20));
-    let snapshot = open_dir();
-    for file in fs::read_dir(fleet.archive.path()).unwrap() {
+async fn a_release_can_add_an_archive_for_versions_that_other_archives_have_dropped() {
+    let mut fixture = ChannelFixture::new().await;
+    fixture.node.layout = fixture.node.layout.with_download_limit(Some(1 << 20));
+    let snapshot = readable_temp_dir();
+    for file in fs::read_dir(fixture.archive.path()).unwrap() {
         let path = file.unwrap().path();
         fs::copy(&path, snapshot.path().join(path.file_name().unwrap())).unwrap();
     }
-    let server = Server::of(snapshot.path()).await;
-    let wanted = fleet.package("alpha", "1.1");
-    fleet.archive.withdraw("alpha");
-    fleet.archive.publish(&[Package::new("alpha", "1.2")]);
-    fleet.release_of("1.0.0", vec![wanted.clone()]).await;
-    let (report, release) = fleet.check().await;
-    assert_eq!((report.plan, release.lacks), (None, vec!["alpha:all 1.1".to_owned()]));
+    let server = FileServer::serve(snapshot.path()).await;
+    let wanted = fixture.archive_package("alpha", "1.1");
+    fixture.archive.delete_package("alpha");
+    fixture.archive.publish(&[Package::new("alpha", "1.2")]);
+    fixture.publish_packages("1.0.0", vec![wanted.clone()]).await;
+    let (report, release) = fixture.check().await;
+    assert_eq!((report.plan, release.unavailable), (None, vec!["alpha:all 1.1".to_owned()]));
 
     // Use the IP address, because the minimal test system cannot resolve `localhost`.
     let line = format!("deb http://127.0.0.1:{} ./", server.url.port().unwrap());
     let archives = vec![archive::Archive::parse(&line).unwrap()];
-    fleet.release_with("1.0.1", vec![wanted], archives).await;
-    assert_eq!(runs(&fleet.update().await).as_deref(), Some("1.0.1"));
-    assert_eq!(fleet.has(), ["1.1", "1.0"]);
-    let mode = fs::metadata(fleet.node.layout.sources()).unwrap().permissions().mode();
+    fixture.publish_with_archives("1.0.1", vec![wanted], archives).await;
+    assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.1"));
+    assert_eq!(fixture.installed_versions(), ["1.1", "1.0"]);
+    let mode = fs::metadata(fixture.node.layout.sources_list_path()).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600, "a source URL may contain a password");
     // The added source belongs to release 1.0.1, so the next release removes it.
-    fleet.release("1.0.2", &[("alpha", "1.2")]).await;
-    assert_eq!(runs(&fleet.update().await).as_deref(), Some("1.0.2"));
-    assert!(!fleet.node.layout.sources().exists());
+    fixture.publish_release("1.0.2", &[("alpha", "1.2")]).await;
+    assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.2"));
+    assert!(!fixture.node.layout.sources_list_path().exists());
 }
 
 #[tokio::test]
-async fn what_was_withdrawn_is_not_begun_whatever_the_archives_say_and_nothing_of_no_release_is() {
-    let fleet = Fleet::new().await;
-    fleet.release("1.0.0", &[("alpha", "1.1")]).await;
-    let plan = fleet.check().await.0.plan.unwrap();
-    let (layout, places) = (&fleet.node.layout, fleet.places());
-    let against = || {
-        verb::against(layout, &plan.id, Some(CHOICE), Some(&places), clock::wall())
+async fn a_plan_does_not_start_if_its_release_is_recalled_or_it_has_no_release() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
+    let plan = fixture.check().await.0.plan.unwrap();
+    let (layout, places) = (&fixture.node.layout, fixture.places());
+    let find_blocker = || {
+        verb::policy_blocker(layout, &plan.id, Some(RULES_ID), Some(&places), clock::wall())
             .unwrap()
             .map(|why| why.to_string())
     };
-    assert_eq!(against(), None);
-    fleet.list(|offers| offers[0].recalled = Some("eats disks".to_owned())).await;
-    fleet.archive.forge();
-    let (report, _) = fleet.check().await;
+    assert_eq!(find_blocker(), None);
+    fixture.edit_offers(|offers| offers[0].recalled = Some("eats disks".to_owned())).await;
+    fixture.archive.break_signature();
+    let (report, _) = fixture.check().await;
     assert_eq!(report.plan, None, "the recalled release must no longer be planned");
-    let said = against().unwrap();
-    assert_eq!(said, "release 1.0.0 is not on offer here any more: check again");
-    plans::remember(layout, &plan, CHOICE, None).unwrap();
-    assert!(against().unwrap().contains("it is of no release"));
+    let blocker = find_blocker().unwrap();
+    assert_eq!(blocker, "release 1.0.0 is not on offer here any more: check again");
+    plans::store_plan(layout, &plan, RULES_ID, None).unwrap();
+    assert!(find_blocker().unwrap().contains("it is of no release"));
 }
 
 #[tokio::test]
-async fn a_way_back_that_cannot_be_had_is_not_taken_for_gone() {
-    let fleet = Fleet::new().await;
-    fleet.release("1.0.0", &[("alpha", "1.1")]).await;
-    fleet.update().await;
-    fleet.release("2.0.0", &[("alpha", "1.2")]).await;
-    fleet.update().await;
-    fleet.archive.withdraw("alpha");
-    fleet.archive.publish(&[Package::new("alpha", "1.2")]);
-    fleet
-        .list(|offers| {
+async fn a_downgrade_whose_packages_are_unavailable_does_not_count_as_done() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
+    fixture.update().await;
+    fixture.publish_release("2.0.0", &[("alpha", "1.2")]).await;
+    fixture.update().await;
+    fixture.archive.delete_package("alpha");
+    fixture.archive.publish(&[Package::new("alpha", "1.2")]);
+    fixture
+        .edit_offers(|offers| {
             offers[0].downgrade = true;
             offers[1].recalled = Some("eats disks".to_owned());
         })
         .await;
-    let (report, release) = fleet.check().await;
+    let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
-    assert_eq!(runs(&release).as_deref(), Some("2.0.0"), "the node still runs the recalled release");
-    assert_eq!(release.lacks, ["alpha:all 1.1"]);
+    assert_eq!(
+        current_release(&release).as_deref(),
+        Some("2.0.0"),
+        "the node still runs the recalled release"
+    );
+    assert_eq!(release.unavailable, ["alpha:all 1.1"]);
 }
 
 #[tokio::test]
 async fn a_release_without_anything_for_this_system_does_not_count_as_installed() {
-    let fleet = Fleet::new().await;
+    let fixture = ChannelFixture::new().await;
     let version = Version::new(1, 0, 0);
-    let mut publisher = fleet.publisher();
+    let mut publisher = fixture.publisher();
     publisher
         .put_release(&Release::new(version.clone(), Timestamp::UNIX_EPOCH, Vec::new()))
         .unwrap();
     publisher.commit(clock::wall()).await.unwrap();
-    fleet.list(|offers| offers.push(Offer::new(version, Rollout::EVERYBODY))).await;
-    let (report, release) = fleet.check().await;
-    assert_eq!((report.plan, runs(&release)), (None, None));
+    fixture.edit_offers(|offers| offers.push(ReleaseOffer::new(version, Rollout::ALL_NODES))).await;
+    let (report, release) = fixture.check().await;
+    assert_eq!((report.plan, current_release(&release)), (None, None));
     assert!(release.held[0].contains("has nothing for"), "{:?}", release.held);
 }
 
 #[tokio::test]
-async fn a_machine_that_is_not_ready_for_images_takes_packages_or_nothing() {
-    let fleet = Fleet::new().await;
+async fn a_node_without_image_slots_installs_only_the_packages_of_a_release() {
+    let fixture = ChannelFixture::new().await;
     let image = SystemImage { version: "12.9".to_owned(), sha256: "0f".repeat(32), size: 4096 };
     let image = Some(image);
-    fleet.put("1.0.0", Set { image: image.clone(), ..set(Vec::new()).await }).await;
-    let (report, release) = fleet.check().await;
+    fixture
+        .publish_set(
+            "1.0.0",
+            ReleaseSet { image: image.clone(), ..host_package_set(Vec::new()).await },
+        )
+        .await;
+    let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
-    let said = "image 12.9 needs a machine that is ready for slots: rebootctl slots adopt";
-    assert_eq!(release.held, [said]);
+    let expected = "image 12.9 needs a machine that is ready for slots: rebootctl slots adopt";
+    assert_eq!(release.held, [expected]);
     assert_eq!(release.current, None);
-    let packages = vec![fleet.package("alpha", "1.1")];
-    fleet.put("2.0.0", Set { image, ..set(packages).await }).await;
-    let (report, _) = fleet.check().await;
+    let packages = vec![fixture.archive_package("alpha", "1.1")];
+    fixture.publish_set("2.0.0", ReleaseSet { image, ..host_package_set(packages).await }).await;
+    let (report, _) = fixture.check().await;
     let plan = report.plan.unwrap();
     assert!(plan.image.is_none() && plan.packages[0].to == "1.1");
 }
 
 #[tokio::test]
-async fn a_set_for_a_cpu_variant_is_installed_only_where_apt_takes_that_variant() {
-    let fleet = Fleet::new().await;
+async fn a_release_for_a_cpu_variant_is_installed_only_where_apt_uses_that_variant() {
+    let fixture = ChannelFixture::new().await;
     let fast = Package::new("alpha", "2.0").arch("amd64").field("Architecture-Variant", "amd64v3");
-    fleet.archive.publish(&[fast]);
-    let set = set(vec![fleet.package("alpha", "2.0")]).await;
-    fleet.put("1.0.0", Set { arch: "amd64v3".to_owned(), ..set }).await;
-    assert_eq!(fleet.check().await.0.plan, None);
-    enable_variant(&fleet.node);
+    fixture.archive.publish(&[fast]);
+    let set = host_package_set(vec![fixture.archive_package("alpha", "2.0")]).await;
+    fixture.publish_set("1.0.0", ReleaseSet { arch: "amd64v3".to_owned(), ..set }).await;
+    assert_eq!(fixture.check().await.0.plan, None);
+    enable_variant(&fixture.node);
     if preferred_build() == "amd64v3" {
-        assert_eq!(runs(&fleet.update().await).as_deref(), Some("1.0.0"));
-        assert_eq!(fleet.has(), ["2.0", "1.0"]);
+        assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.0"));
+        assert_eq!(fixture.installed_versions(), ["2.0", "1.0"]);
     } else {
-        assert_eq!(fleet.check().await.0.plan, None);
+        assert_eq!(fixture.check().await.0.plan, None);
     }
 }

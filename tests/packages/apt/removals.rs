@@ -1,8 +1,8 @@
 //! Tests `packages.removals = "allow"`: which packages an update may remove, and how a rollback
 //! restores them.
 
-use lockkeeper_api::executor::{ApplyReport, CheckReport, UndoReport};
-use lockkeeper_config::settings::{Packages, Removals, WithoutWayBack};
+use lockkeeper_api::executor::{ApplyReport, CheckReport, RollbackReport};
+use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, RemovalPolicy};
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_executor::packages::stage::stage;
 use lockkeeper_packages::apt::{plans, repository};
@@ -10,42 +10,45 @@ use lockkeeper_packages::apt::{plans, repository};
 use super::{
     apply,
     archive::{Archive, Package},
-    changes, check_by, failed, refused,
+    check_with, failure_reason, refusal_reason, roll_back,
     system::System,
-    undo,
+    version_changes,
 };
 
-fn allow(packages: &mut Packages) {
-    packages.removals = Removals::Allow;
+fn allow_removals(packages: &mut PackageSettings) {
+    packages.removals = RemovalPolicy::Allow;
 }
 
-async fn found(system: &System, change: impl FnOnce(&mut Packages)) -> CheckReport {
-    let both = |packages: &mut Packages| {
-        allow(packages);
+async fn check_with_removals(
+    system: &System,
+    change: impl FnOnce(&mut PackageSettings),
+) -> CheckReport {
+    let both = |packages: &mut PackageSettings| {
+        allow_removals(packages);
         change(packages);
     };
-    check_by(&system.layout, both).await.unwrap()
+    check_with(&system.layout, both).await.unwrap()
 }
 
-fn removes(report: &CheckReport) -> Vec<String> {
+fn planned_removals(report: &CheckReport) -> Vec<String> {
     let plan = report.plan.iter();
     plan.flat_map(|plan| &plan.removes).map(ToString::to_string).collect()
 }
 
-fn kept(report: &CheckReport) -> Vec<String> {
+fn kept_back_lines(report: &CheckReport) -> Vec<String> {
     let kept = report.kept_back.iter();
     kept.map(|p| format!("{} {}: {}: {}", p.name, p.version, p.why.code, p.why.text)).collect()
 }
 
-async fn staged(system: &System) -> Plan {
-    let plan = found(system, |_| {}).await.plan.expect("a plan");
-    stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
+async fn stage_with_removals(system: &System) -> Plan {
+    let plan = check_with_removals(system, |_| {}).await.plan.expect("a plan");
+    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     plan
 }
 
 /// Returns a system in a library transition: `web` 1 needs `libold`, and `web` 2 needs `libnew`,
 /// which replaces `libold`.
-fn transition() -> (Archive, System) {
+fn library_transition() -> (Archive, System) {
     let libold = Package::new("libold", "1").file("usr/lib/the-lib", b"old");
     let libold = libold.conffile("etc/libold.conf", "shipped\n");
     let archive = Archive::with(&[Package::new("web", "1").field("Depends", "libold"), libold]);
@@ -60,54 +63,54 @@ fn transition() -> (Archive, System) {
 
 /// Returns the package versions, the auto marks, the library file that changes owner, and
 /// `libold`'s conffile.
-fn known(system: &System) -> (Vec<(String, String)>, Vec<String>, String, String) {
+fn package_state(system: &System) -> (Vec<(String, String)>, Vec<String>, String, String) {
     let file = system.read("usr/lib/the-lib");
     let conffile = system.read("etc/libold.conf");
-    (system.versions().into_iter().collect(), system.mark(&["showauto"]), file, conffile)
+    (system.versions().into_iter().collect(), system.apt_mark(&["showauto"]), file, conffile)
 }
 
 #[tokio::test]
-async fn a_package_goes_for_an_update_and_comes_back_with_its_mark() {
-    let (archive, system) = transition();
-    let refused = check_by(&system.layout, |_| {}).await.unwrap();
+async fn a_package_removed_by_an_update_is_restored_with_its_auto_mark() {
+    let (archive, system) = library_transition();
+    let refused = check_with(&system.layout, |_| {}).await.unwrap();
     assert_eq!(refused.plan, None);
-    assert_eq!(kept(&refused), ["web 2: removes: it would have libold removed"]);
+    assert_eq!(kept_back_lines(&refused), ["web 2: removes: it would have libold removed"]);
 
     system.write("etc/libold.conf", "edited\n");
-    let before = known(&system);
-    let plan = staged(&system).await;
-    assert_eq!(changes(&plan), ["libnew  2", "web 1 2"]);
+    let before = package_state(&system);
+    let plan = stage_with_removals(&system).await;
+    assert_eq!(version_changes(&plan), ["libnew  2", "web 1 2"]);
     assert_eq!(plan.removes[0].to_string(), "libold 1");
     // The installation and the rollback must need only the staged files.
-    archive.withdraw("libnew");
-    archive.withdraw("libold");
-    std::fs::remove_dir_all(system.layout.lists()).unwrap();
+    archive.delete_package("libnew");
+    archive.delete_package("libold");
+    std::fs::remove_dir_all(system.layout.lists_dir()).unwrap();
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
-    let (versions, auto, file, conffile) = known(&system);
+    let (versions, auto, file, conffile) = package_state(&system);
     let versions: Vec<_> = versions.iter().map(|(name, v)| format!("{name} {v}")).collect();
     assert_eq!(versions, ["libnew ii 2", "libold rc 1", "web ii 2"]);
     assert_eq!((auto, file, conffile), (vec!["libnew".into()], "new".into(), "edited\n".into()));
 
-    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
-    assert_eq!(known(&system), before);
+    assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
+    assert_eq!(package_state(&system), before);
 }
 
 #[tokio::test]
-async fn an_update_that_fails_midway_gives_back_what_went_for_it() {
-    let (archive, system) = transition();
+async fn rolling_back_a_failed_update_restores_the_packages_it_removed() {
+    let (archive, system) = library_transition();
     archive.publish(&[Package::new("web", "3")
         .field("Depends", "libnew")
         .script("postinst", "exit 1")
         .script("prerm", "exit 1")]);
-    let before = known(&system);
-    let plan = staged(&system).await;
-    failed(apply(&system, &plan.id).await);
-    assert_eq!(undo(&system, &plan.id).await, UndoReport::Undone);
-    assert_eq!(known(&system), before);
+    let before = package_state(&system);
+    let plan = stage_with_removals(&system).await;
+    failure_reason(apply(&system, &plan.id).await);
+    assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
+    assert_eq!(package_state(&system), before);
 }
 
 #[tokio::test]
-async fn what_must_stay_keeps_back_only_what_it_is_in_the_way_of() {
+async fn an_unremovable_package_keeps_back_only_the_updates_that_conflict_with_it() {
     let names = ["old", "tool", "solo"];
     let archive = Archive::with(&names.map(|name| Package::new(name, "1")));
     let essential = Package::new("core", "1").field("Essential", "yes");
@@ -120,33 +123,41 @@ async fn what_must_stay_keeps_back_only_what_it_is_in_the_way_of() {
     ]);
     // apt's own resolver never removes an essential package.
     let core = "shell 2: unmet: Conflicts: core but 1 is to be installed";
-    let report = found(&system, |_| {}).await;
-    assert_eq!(changes(report.plan.as_ref().unwrap()), ["solo 1 2", "tool 1 2"]);
-    assert_eq!((removes(&report), kept(&report)), (vec!["old 1".to_owned()], vec![core.into()]));
-
-    let denied = found(&system, |packages| packages.deny = vec!["old".to_owned()]).await;
-    assert_eq!(changes(denied.plan.as_ref().unwrap()), ["solo 1 2"]);
-    let old = "it would have old removed; of old, packages.deny names it";
-    assert_eq!(kept(&denied), [core, &format!("tool 2: removes: {old}")]);
-
-    system.mark(&["hold", "old"]);
-    let held = found(&system, |_| {}).await;
+    let report = check_with_removals(&system, |_| {}).await;
+    assert_eq!(version_changes(report.plan.as_ref().unwrap()), ["solo 1 2", "tool 1 2"]);
     assert_eq!(
-        (removes(&held), changes(held.plan.as_ref().unwrap())),
+        (planned_removals(&report), kept_back_lines(&report)),
+        (vec!["old 1".to_owned()], vec![core.into()])
+    );
+
+    let denied =
+        check_with_removals(&system, |packages| packages.deny = vec!["old".to_owned()]).await;
+    assert_eq!(version_changes(denied.plan.as_ref().unwrap()), ["solo 1 2"]);
+    let old = "it would have old removed; of old, packages.deny names it";
+    assert_eq!(kept_back_lines(&denied), [core, &format!("tool 2: removes: {old}")]);
+
+    system.apt_mark(&["hold", "old"]);
+    let held = check_with_removals(&system, |_| {}).await;
+    assert_eq!(
+        (planned_removals(&held), version_changes(held.plan.as_ref().unwrap())),
         (vec![], vec!["solo 1 2".into()])
     );
-    assert!(kept(&held).iter().any(|line| line.starts_with("tool 2: ")), "{:?}", kept(&held));
+    assert!(
+        kept_back_lines(&held).iter().any(|line| line.starts_with("tool 2: ")),
+        "{:?}",
+        kept_back_lines(&held)
+    );
 }
 
 #[tokio::test]
-async fn what_is_removed_is_part_of_the_plans_identity() {
-    let (_archive, system) = transition();
-    let plan = staged(&system).await;
+async fn removals_are_part_of_the_plan_id() {
+    let (_archive, system) = library_transition();
+    let plan = stage_with_removals(&system).await;
     let same = Plan::new(plan.packages.clone()).unwrap();
     assert_ne!(same.id, plan.id);
-    assert_eq!(same.removing(plan.removes.clone()), plan);
+    assert_eq!(same.with_removals(plan.removes.clone()), plan);
     // Tampering with a removal in `plan.json` is detected when the plan is loaded.
-    let file = system.layout.plan(&plan.id).join("plan.json");
+    let file = system.layout.plan_dir(&plan.id).join("plan.json");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, text.replace("\"libold\"", "\"libodd\"")).unwrap();
     assert!(plans::load(&system.layout, &plan.id).is_err());
@@ -158,12 +169,12 @@ async fn a_removal_that_is_new_since_staging_is_refused() {
     archive.publish(&[Package::new("late", "1").field("Depends", "tool (<< 2)")]);
     let system = System::with(&archive, &["tool", "other"]);
     archive.publish(&[Package::new("tool", "2").field("Conflicts", "other")]);
-    let plan = staged(&system).await;
+    let plan = stage_with_removals(&system).await;
     assert_eq!(plan.removes.len(), 1);
-    assert!(repository::deb_path(&system.layout.plan(&plan.id), &plan.packages[0]).exists());
+    assert!(repository::deb_path(&system.layout.plan_dir(&plan.id), &plan.packages[0]).exists());
     system.apt(&["install", "late"]);
     let before = system.versions();
-    let reason = refused(apply(&system, &plan.id).await);
+    let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("the system has changed since staging"), "{reason}");
     assert_eq!(system.versions(), before);
 }

@@ -4,135 +4,139 @@
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use lockkeeper_api::executor::ApplyReport;
-use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_executor::{
     cycle::confirm::confirm,
-    packages::{run::transact, stage::stage},
+    packages::{stage::stage, transaction::run_transaction},
 };
 use lockkeeper_host::layout::Layout;
 use lockkeeper_packages::apt::{
     AptError,
-    plans::{self, Outcome, Way},
+    plans::{self, Direction, TransactionOutcome},
     repository,
 };
 
-use super::{apply, archive::Package, files, plan, refused, staged, updated};
+use super::{
+    apply, archive::Package, check_and_stage, check_for_plan, file_names, refusal_reason,
+    system_with_updates,
+};
 
 #[tokio::test]
 async fn an_archive_that_lost_a_file_fails_staging_and_leaves_nothing() {
-    let (archive, system) = updated();
-    let plan = plan(&system).await;
-    archive.withdraw("beta");
-    let error = stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();
+    let (archive, system) = system_with_updates();
+    let plan = check_for_plan(&system).await;
+    archive.delete_package("beta");
+    let error = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert_eq!(error.kind(), "apt");
     assert!(error.to_string().contains("beta_1-1.1_amd64.deb"), "{error}");
-    assert_eq!(files(&system.layout.plan(&plan.id)), ["chosen.json", "plan.json"]);
+    assert_eq!(file_names(&system.layout.plan_dir(&plan.id)), ["chosen.json", "plan.json"]);
     assert_eq!(
-        refused(apply(&system, &plan.id).await),
+        refusal_reason(apply(&system, &plan.id).await),
         format!("plan {} is not staged", plan.id.short())
     );
 }
 
 #[tokio::test]
 async fn an_archive_that_swapped_a_file_fails_staging_and_leaves_nothing() {
-    let (archive, system) = updated();
-    let plan = plan(&system).await;
+    let (archive, system) = system_with_updates();
+    let plan = check_for_plan(&system).await;
     // Change the file's content but not its size.
     let deb = archive.path().join("alpha_1.1_all.deb");
     let bytes = fs::read(&deb).unwrap();
     fs::write(&deb, bytes.iter().map(|byte| byte ^ 1).collect::<Vec<_>>()).unwrap();
-    let error = stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();
+    let error = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(error.to_string().contains("Hash Sum mismatch"), "{error}");
-    assert_eq!(files(&system.layout.plan(&plan.id)), ["chosen.json", "plan.json"]);
+    assert_eq!(file_names(&system.layout.plan_dir(&plan.id)), ["chosen.json", "plan.json"]);
 }
 
 #[tokio::test]
 async fn a_plan_that_is_unknown_or_edited_is_not_staged() {
-    let (_archive, system) = updated();
+    let (_archive, system) = system_with_updates();
     let unknown = PlanId::parse(&"0".repeat(64)).unwrap();
-    let error = stage(&system.layout, &unknown, WithoutWayBack::Allow).await.unwrap_err();
+    let error = stage(&system.layout, &unknown, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(matches!(error, AptError::NoPlan(_)), "{error:?}");
 
-    let plan = plan(&system).await;
-    let path = system.layout.plan(&plan.id).join("plan.json");
+    let plan = check_for_plan(&system).await;
+    let path = system.layout.plan_dir(&plan.id).join("plan.json");
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace("\"1.1\"", "\"9.9\"")).unwrap();
-    let error = stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();
+    let error = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(matches!(error, AptError::Damaged { .. }), "{error:?}");
 }
 
-fn staged_plans(layout: &Layout) -> Vec<String> {
-    let mut ids: Vec<String> = plans::all(layout).unwrap().into_iter().map(String::from).collect();
+fn stored_plan_ids(layout: &Layout) -> Vec<String> {
+    let mut ids: Vec<String> =
+        plans::list_package_plans(layout).unwrap().into_iter().map(String::from).collect();
     ids.sort();
     ids
 }
 
 #[tokio::test]
 async fn staging_removes_older_plans_but_not_one_that_is_being_applied() {
-    let (archive, system) = updated();
+    let (archive, system) = system_with_updates();
     let layout = &system.layout;
-    let first = staged(&system).await;
+    let first = check_and_stage(&system).await;
     archive.publish(&[Package::new("alpha", "1.2")]);
-    let second = staged(&system).await;
-    assert_eq!(staged_plans(layout), [second.id.as_str()]);
+    let second = check_and_stage(&system).await;
+    assert_eq!(stored_plan_ids(layout), [second.id.as_str()]);
 
-    plans::count_attempts(layout, &second.id, Way::There, 1).unwrap();
+    plans::set_attempts(layout, &second.id, Direction::Apply, 1).unwrap();
     archive.publish(&[Package::new("alpha", "1.3")]);
-    let third = staged(&system).await;
+    let third = check_and_stage(&system).await;
     let mut both = [second.id.to_string(), third.id.to_string()];
     both.sort();
-    assert_eq!(staged_plans(layout), both);
+    assert_eq!(stored_plan_ids(layout), both);
     assert_ne!(first.id, second.id);
 
     // Once its transaction has finished and is confirmed, the next staging removes the second plan.
     assert_eq!(
-        transact(layout, &second.id, Way::There, Duration::ZERO).await.unwrap(),
-        Outcome::Complete
+        run_transaction(layout, &second.id, Direction::Apply, Duration::ZERO).await.unwrap(),
+        TransactionOutcome::Complete
     );
     confirm(layout, &second.id).unwrap();
-    let fourth = staged(&system).await;
-    assert_eq!(staged_plans(layout), [fourth.id.as_str()]);
+    let fourth = check_and_stage(&system).await;
+    assert_eq!(stored_plan_ids(layout), [fourth.id.as_str()]);
 }
 
 #[tokio::test]
-async fn staging_twice_is_the_same_as_once_and_a_plan_under_way_is_not_touched() {
-    let (_archive, system) = updated();
+async fn staging_is_idempotent_and_leaves_a_plan_in_progress_alone() {
+    let (_archive, system) = system_with_updates();
     let layout = &system.layout;
-    let plan = staged(&system).await;
-    let deb = repository::deb_path(&layout.plan(&plan.id), &plan.packages[0]);
+    let plan = check_and_stage(&system).await;
+    let deb = repository::deb_path(&layout.plan_dir(&plan.id), &plan.packages[0]);
     let inode = |path: &Path| fs::metadata(path).unwrap().ino();
     let before = inode(&deb);
-    stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
+    stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     assert_eq!(inode(&deb), before, "an intact staged package was downloaded again");
 
-    plans::count_attempts(layout, &plan.id, Way::There, 1).unwrap();
-    stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
+    plans::set_attempts(layout, &plan.id, Direction::Apply, 1).unwrap();
+    stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     assert_eq!(
-        plans::attempts(layout, &plan.id, Way::There).unwrap(),
+        plans::attempts(layout, &plan.id, Direction::Apply).unwrap(),
         1,
         "staging reset the attempt count"
     );
     fs::remove_file(&deb).unwrap();
-    let error = stage(layout, &plan.id, WithoutWayBack::Allow).await.unwrap_err();
+    let error = stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(matches!(error, AptError::Busy(_)), "{error:?}");
     assert!(matches!(confirm(layout, &plan.id), Err(AptError::Busy(_))));
 }
 
 #[tokio::test]
-async fn confirming_leaves_a_small_record() {
-    let (_archive, system) = updated();
+async fn confirming_a_plan_leaves_only_its_log_and_metadata() {
+    let (_archive, system) = system_with_updates();
     let layout = &system.layout;
-    let plan = staged(&system).await;
+    let plan = check_and_stage(&system).await;
     assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
     for _ in 0..2 {
         confirm(layout, &plan.id).unwrap();
         let record = ["apply.log", "attempts.json", "chosen.json", "plan.json", "result.json"];
-        assert_eq!(files(&layout.plan(&plan.id)), record);
+        assert_eq!(file_names(&layout.plan_dir(&plan.id)), record);
     }
     assert_eq!(
-        transact(layout, &plan.id, Way::There, Duration::ZERO).await.unwrap(),
-        Outcome::Complete
+        run_transaction(layout, &plan.id, Direction::Apply, Duration::ZERO).await.unwrap(),
+        TransactionOutcome::Complete
     );
     confirm(layout, &PlanId::parse(&"1".repeat(64)).unwrap()).unwrap();
 }

@@ -11,7 +11,7 @@ use std::{
 use lockkeeper_host::layout::Layout;
 use tempfile::TempDir;
 
-use super::archive::{Archive, open_dir, run};
+use super::archive::{Archive, readable_temp_dir, run};
 
 pub struct System {
     dir: TempDir,
@@ -22,17 +22,17 @@ impl System {
     /// Creates a system that trusts `archive`. Nothing is installed except a shell for maintainer
     /// scripts.
     pub fn new(archive: &Archive) -> Self {
-        Self::at(open_dir(), archive)
+        Self::new_in(readable_temp_dir(), archive)
     }
 
     /// Creates an empty system in the subdirectory `root` of `dir`, which may be a mount point.
-    pub fn at(dir: TempDir, archive: &Archive) -> Self {
+    pub fn new_in(dir: TempDir, archive: &Archive) -> Self {
         let (root, state) = (dir.path().join("root"), dir.path().join("state"));
         fs::create_dir_all(&state).unwrap();
-        skeleton(&root);
-        let layout = Layout::rooted(&state, &root, &config(&root));
-        fs::write(root.join("etc/apt/sources.list"), archive.source()).unwrap();
-        fs::write(root.join("etc/apt/trusted.gpg.d/lab.gpg"), archive.key()).unwrap();
+        create_skeleton(&root);
+        let layout = Layout::rooted(&state, &root, &write_apt_conf(&root));
+        fs::write(root.join("etc/apt/sources.list"), archive.source_line()).unwrap();
+        fs::write(root.join("etc/apt/trusted.gpg.d/lab.gpg"), archive.public_key()).unwrap();
         Self { dir, layout }
     }
 
@@ -52,16 +52,16 @@ impl System {
     }
 
     /// Adds `archive` as another apt source and trusts its key.
-    pub fn add(&self, name: &str, archive: &Archive) {
+    pub fn add_source(&self, name: &str, archive: &Archive) {
         let root = self.root();
         let list = root.join(format!("etc/apt/sources.list.d/{name}.list"));
-        fs::write(list, archive.source()).unwrap();
+        fs::write(list, archive.source_line()).unwrap();
         let key = root.join(format!("etc/apt/trusted.gpg.d/{name}.gpg"));
-        fs::write(key, archive.key()).unwrap();
+        fs::write(key, archive.public_key()).unwrap();
     }
 
     /// Returns a layout for this system that keeps the executor's state in the directory `state`.
-    pub fn state_at(&self, state: &Path) -> Layout {
+    pub fn layout_with_state_dir(&self, state: &Path) -> Layout {
         Layout::rooted(state, &self.root(), &self.root().join("etc/apt.conf"))
     }
 
@@ -81,17 +81,17 @@ impl System {
 
     /// Runs `apt-get` on this system, as an administrator would.
     pub fn apt(&self, arguments: &[&str]) -> String {
-        run(self.program("apt-get").args(["-qq", "-y"]).args(arguments))
+        run(self.command("apt-get").args(["-qq", "-y"]).args(arguments))
     }
 
     /// Runs `apt-mark` on this system and returns its output lines.
-    pub fn mark(&self, arguments: &[&str]) -> Vec<String> {
-        let text = run(self.program("apt-mark").args(arguments));
+    pub fn apt_mark(&self, arguments: &[&str]) -> Vec<String> {
+        let text = run(self.command("apt-mark").args(arguments));
         text.lines().map(str::to_owned).collect()
     }
 
     /// Returns a command for an apt or dpkg tool, set up to use this system's apt configuration.
-    pub fn program(&self, name: &str) -> Command {
+    pub fn command(&self, name: &str) -> Command {
         let mut command = Command::new(name);
         command
             .env("APT_CONFIG", self.root().join("etc/apt.conf"))
@@ -101,7 +101,7 @@ impl System {
     }
 
     pub fn dpkg(&self) -> Command {
-        let mut command = self.program("dpkg");
+        let mut command = self.command("dpkg");
         command.arg(format!("--root={}", self.root().display()));
         command
     }
@@ -109,8 +109,8 @@ impl System {
     /// Maps each package name to its dpkg status and version, such as `ii 1.1` or `iF 1.1`.
     pub fn versions(&self) -> BTreeMap<String, String> {
         let format = "${Package} ${db:Status-Abbrev}${Version}\n";
-        let admin = format!("--admindir={}", self.root().join("var/lib/dpkg").display());
-        let text = run(self.program("dpkg-query").args([&admin, "-W", "-f", format]));
+        let admin_dir = format!("--admindir={}", self.root().join("var/lib/dpkg").display());
+        let text = run(self.command("dpkg-query").args([&admin_dir, "-W", "-f", format]));
         text.lines()
             .map(|line| line.split_once(' ').map(|(a, b)| (a.to_owned(), b.to_owned())).unwrap())
             .collect()
@@ -121,8 +121,8 @@ impl System {
     }
 }
 
-fn skeleton(root: &Path) {
-    for folder in [
+fn create_skeleton(root: &Path) {
+    for dir in [
         "boot",
         "etc/apt/apt.conf.d",
         "etc/apt/preferences.d",
@@ -138,7 +138,7 @@ fn skeleton(root: &Path) {
         "var/lib/dpkg/updates",
         "var/log/apt",
     ] {
-        fs::create_dir_all(root.join(folder)).unwrap();
+        fs::create_dir_all(root.join(dir)).unwrap();
     }
     fs::write(root.join("var/lib/dpkg/status"), "").unwrap();
     copy_program(root, "/bin/sh");
@@ -159,7 +159,7 @@ fn copy_program(root: &Path, program: &str) {
 /// Writes the system's `apt.conf`, with its location and typical admin options, and returns the
 /// path. The hash table is made small because apt walks all of it on every call, and the default
 /// size suits a whole distribution.
-fn config(root: &Path) -> PathBuf {
+fn write_apt_conf(root: &Path) -> PathBuf {
     let path = root.join("etc/apt.conf");
     let solver = env::var("LOCKKEEPER_APT_SOLVER").map(|name| format!("APT::Solver \"{name}\";\n"));
     let solver = solver.unwrap_or_default();

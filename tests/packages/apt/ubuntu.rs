@@ -4,70 +4,75 @@
 use std::fs;
 
 use lockkeeper_api::executor::CheckReport;
-use lockkeeper_config::settings::Packages;
+use lockkeeper_config::settings::PackageSettings;
 use lockkeeper_core::packages::choice::Origins;
 
 use super::{
     archive::{Archive, Package},
-    changes, check_by,
+    check_with,
     system::System,
+    version_changes,
 };
 
 const NOBLE: &str = "ID=ubuntu\nID_LIKE=debian\nVERSION_ID=\"24.04\"\nVERSION_CODENAME=noble\n";
 
-fn archive(suite: &str, packages: &[Package]) -> Archive {
-    let says = [("Origin", "Ubuntu"), ("Label", "Ubuntu"), ("Suite", suite), ("Codename", "noble")];
-    Archive::that_says(&says, packages)
+fn ubuntu_archive(suite: &str, packages: &[Package]) -> Archive {
+    let release_fields =
+        [("Origin", "Ubuntu"), ("Label", "Ubuntu"), ("Suite", suite), ("Codename", "noble")];
+    Archive::with_release_fields(&release_fields, packages)
 }
 
-struct Ubuntu {
+struct UbuntuSystem {
     system: System,
     _release: Archive,
     updates: Archive,
     security: Archive,
 }
 
-impl Ubuntu {
+impl UbuntuSystem {
     /// Installs `fixed` and `better`, with updates for both in the updates archive. The security
     /// archive starts empty.
     fn new() -> Self {
         let old = ["fixed", "better"].map(|name| Package::new(name, "1.0"));
-        let release = archive("noble", &old);
+        let release = ubuntu_archive("noble", &old);
         let system = System::new(&release);
         let config = system.read("etc/apt.conf").replace("APT::Default-Release \"stable\";", "");
         system.write("etc/apt.conf", &config);
         system.apt(&["update"]);
         system.apt(&["install", "fixed", "better"]);
-        let updates =
-            archive("noble-updates", &["fixed", "better"].map(|name| Package::new(name, "1.1")));
-        let security = archive("noble-security", &[]);
-        system.write("etc/apt/sources.list", &(release.source() + &updates.source()));
-        fs::write(system.root().join("etc/apt/trusted.gpg.d/updates.gpg"), updates.key()).unwrap();
-        system.add("security", &security);
+        let updates = ubuntu_archive(
+            "noble-updates",
+            &["fixed", "better"].map(|name| Package::new(name, "1.1")),
+        );
+        let security = ubuntu_archive("noble-security", &[]);
+        system.write("etc/apt/sources.list", &(release.source_line() + &updates.source_line()));
+        fs::write(system.root().join("etc/apt/trusted.gpg.d/updates.gpg"), updates.public_key())
+            .unwrap();
+        system.add_source("security", &security);
         system.write("etc/os-release", NOBLE);
         Self { system, _release: release, updates, security }
     }
 
-    async fn with(&self, origins: Origins) -> CheckReport {
-        let wanted = |packages: &mut Packages| packages.origins = origins;
-        check_by(&self.system.layout, wanted).await.unwrap()
+    async fn check_origins(&self, origins: Origins) -> CheckReport {
+        let set_origins = |packages: &mut PackageSettings| packages.origins = origins;
+        check_with(&self.system.layout, set_origins).await.unwrap()
     }
 }
 
 #[tokio::test]
-async fn every_security_update_is_taken_though_another_archive_has_the_same_file() {
-    let ubuntu = Ubuntu::new();
+async fn a_security_update_is_planned_even_if_another_archive_has_the_same_file() {
+    let ubuntu = UbuntuSystem::new();
     let file = "fixed_1.1_all.deb";
     fs::copy(ubuntu.updates.path().join(file), ubuntu.security.path().join(file)).unwrap();
-    ubuntu.security.index(&[]);
+    ubuntu.security.rebuild_index(&[]);
     // The patterns that `rebootctl migrate unattended-upgrades` writes for Ubuntu's default
     // settings.
     let migrated = ["o=${distro_id},a=${codename}", "o=${distro_id},a=${codename}-security"];
     let migrated = Origins::Patterns(migrated.map(str::to_owned).into());
     for origins in [Origins::Security, migrated.clone()] {
-        let report = ubuntu.with(origins.clone()).await;
+        let report = ubuntu.check_origins(origins.clone()).await;
         let plan = report.plan.unwrap_or_else(|| panic!("{origins:?}: {:?}", report.kept_back));
-        assert_eq!(changes(&plan), ["fixed 1.0 1.1"], "{origins:?}");
+        assert_eq!(version_changes(&plan), ["fixed 1.0 1.1"], "{origins:?}");
         let kept: Vec<_> =
             report.kept_back.iter().map(|kept| (&*kept.name, kept.why.code.as_str())).collect();
         assert_eq!(kept, [("better", "origin")]);
@@ -76,8 +81,8 @@ async fn every_security_update_is_taken_though_another_archive_has_the_same_file
     Package::new("fixed", "1.1")
         .file("usr/share/fixed/version", b"9.9")
         .build(ubuntu.security.path());
-    ubuntu.security.index(&[]);
-    let report = ubuntu.with(migrated).await;
+    ubuntu.security.rebuild_index(&[]);
+    let report = ubuntu.check_origins(migrated).await;
     assert_eq!(report.plan, None);
     let fixed = report.kept_back.iter().find(|kept| kept.name == "fixed").unwrap();
     assert!(fixed.why.text.contains("as another file"), "{fixed:?}");

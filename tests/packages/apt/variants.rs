@@ -4,19 +4,19 @@
 
 use std::{fs, process::Command};
 
-use lockkeeper_api::executor::{ApplyReport, UndoReport};
-use lockkeeper_config::settings::{Packages, Settings};
-use lockkeeper_core::packages::{canary::Ripe, choice::Origins, deb_version};
-use lockkeeper_executor::{Rules, packages};
+use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_config::settings::{PackageSettings, Settings};
+use lockkeeper_core::packages::{canary::SoakedVersions, choice::Origins, deb_version};
+use lockkeeper_executor::{UpdateSettings, packages};
 use lockkeeper_packages::package_manager;
 use tempfile::TempDir;
 
 use super::{
     apply,
-    archive::{Archive, Package, open_dir, run},
-    changes, check, staged,
+    archive::{Archive, Package, readable_temp_dir, run},
+    check, check_and_stage, roll_back,
     system::System,
-    undo,
+    version_changes,
 };
 
 /// Returns the build that the host's apt installs once the variant is enabled.
@@ -36,7 +36,7 @@ pub fn enable_variant(system: &System) {
 }
 
 /// A test system, and an archive that has an `amd64` and an `amd64v3` build of each package.
-struct Lab {
+struct VariantFixture {
     system: System,
     archive: TempDir,
     /// The Release file's `Architectures`. If it names the variant, apt skips the plain builds.
@@ -44,13 +44,17 @@ struct Lab {
     _empty: Archive,
 }
 
-impl Lab {
+impl VariantFixture {
     /// Installs the package `plain` before enabling the CPU variant, and the package `fast`
     /// afterwards.
     fn new(architectures: &'static str) -> Self {
         let empty = Archive::with(&[]);
-        let lab =
-            Self { system: System::new(&empty), archive: open_dir(), architectures, _empty: empty };
+        let lab = Self {
+            system: System::new(&empty),
+            archive: readable_temp_dir(),
+            architectures,
+            _empty: empty,
+        };
         let source =
             format!("deb [trusted=yes] file:{} stable main\n", lab.archive.path().display());
         lab.system.write("etc/apt/sources.list", &source);
@@ -89,64 +93,66 @@ impl Lab {
     }
 
     /// Returns the installed version and build of `fast` and `plain`, read from their files.
-    fn installed(&self) -> [String; 2] {
+    fn installed_builds(&self) -> [String; 2] {
         let read = |name: &str, file: &str| self.system.read(&format!("usr/share/{name}/{file}"));
         ["fast", "plain"].map(|name| format!("{} {}", read(name, "version"), read(name, "build")))
     }
 }
 
 #[tokio::test]
-async fn an_update_installs_the_variant_and_a_rollback_restores_the_builds_that_ran() {
+async fn an_update_installs_the_variant_and_a_rollback_restores_the_previous_builds() {
     let build = preferred_build();
     for architectures in ["amd64 amd64v3", "amd64"] {
-        let lab = Lab::new(architectures);
+        let lab = VariantFixture::new(architectures);
         let before = [format!("1:1.0 {build}"), "1:1.0 amd64".to_owned()];
-        assert_eq!(lab.installed(), before);
+        assert_eq!(lab.installed_builds(), before);
         lab.publish(&["fast", "plain"], "1:2.0");
-        let plan = staged(&lab.system).await;
-        assert_eq!(changes(&plan), ["fast 1:1.0 1:2.0", "plain 1:1.0 1:2.0"]);
+        let plan = check_and_stage(&lab.system).await;
+        assert_eq!(version_changes(&plan), ["fast 1:1.0 1:2.0", "plain 1:1.0 1:2.0"]);
         assert_eq!(apply(&lab.system, &plan.id).await, ApplyReport::Applied);
-        assert_eq!(lab.installed(), [format!("1:2.0 {build}"), format!("1:2.0 {build}")]);
+        assert_eq!(lab.installed_builds(), [format!("1:2.0 {build}"), format!("1:2.0 {build}")]);
         assert_eq!(check(&lab.system.layout).await.unwrap().plan, None);
-        assert_eq!(undo(&lab.system, &plan.id).await, UndoReport::Undone);
-        assert_eq!(lab.installed(), before, "{architectures}");
+        assert_eq!(roll_back(&lab.system, &plan.id).await, RollbackReport::Undone);
+        assert_eq!(lab.installed_builds(), before, "{architectures}");
     }
 }
 
 #[tokio::test]
 async fn another_build_of_the_installed_version_is_neither_planned_nor_kept_back() {
-    let lab = Lab::new("amd64 amd64v3");
+    let lab = VariantFixture::new("amd64 amd64v3");
     for mark in ["hold", "unhold"] {
-        lab.system.mark(&[mark, "plain"]);
+        lab.system.apt_mark(&[mark, "plain"]);
         let report = check(&lab.system.layout).await.unwrap();
         assert_eq!((report.plan, report.kept_back), (None, Vec::new()), "{mark}");
     }
     lab.publish(&["fast"], "1:2.0");
-    let plan = staged(&lab.system).await;
-    assert_eq!(changes(&plan), ["fast 1:1.0 1:2.0"]);
+    let plan = check_and_stage(&lab.system).await;
+    assert_eq!(version_changes(&plan), ["fast 1:1.0 1:2.0"]);
     assert_eq!(apply(&lab.system, &plan.id).await, ApplyReport::Applied);
-    assert_eq!(lab.installed()[1], "1:1.0 amd64");
+    assert_eq!(lab.installed_builds()[1], "1:1.0 amd64");
 }
 
 #[tokio::test]
-async fn a_follower_takes_the_version_that_its_canary_has_in_a_variant() {
-    let (canary, follower) = (Lab::new("amd64 amd64v3"), Lab::new("amd64 amd64v3"));
+async fn a_follower_plans_a_version_that_its_canary_installed_as_a_variant_build() {
+    let (canary, follower) =
+        (VariantFixture::new("amd64 amd64v3"), VariantFixture::new("amd64 amd64v3"));
     canary.publish(&["fast"], "1:2.0");
-    let plan = staged(&canary.system).await;
+    let plan = check_and_stage(&canary.system).await;
     assert_eq!(apply(&canary.system, &plan.id).await, ApplyReport::Applied);
-    let verified = package_manager::of(&canary.system.layout).unwrap().installed().await.unwrap();
+    let verified =
+        package_manager::detect(&canary.system.layout).unwrap().installed_versions().await.unwrap();
     let allowed = verified.into_iter().map(|(package, version)| (package, [version].into()));
-    let ripe = Ripe { allowed: allowed.collect(), ..Ripe::default() };
+    let soaked = SoakedVersions { allowed: allowed.collect(), ..SoakedVersions::default() };
     follower.publish(&["fast", "plain"], "1:2.0");
     let defaults = Settings::default();
-    let rules = Rules {
-        packages: Packages { origins: Origins::All, ..defaults.packages },
-        follow: Some("canary".to_owned()),
-        choice: "of the test".to_owned(),
+    let rules = UpdateSettings {
+        packages: PackageSettings { origins: Origins::All, ..defaults.packages },
+        canary_group: Some("canary".to_owned()),
+        selection_fingerprint: "of the test".to_owned(),
         containers: defaults.containers,
         channel: None,
         download: defaults.download,
     };
-    let report = packages::check::check(&follower.system.layout, &rules, Some(ripe), None).await;
-    assert_eq!(changes(&report.unwrap().plan.unwrap()), ["fast 1:1.0 1:2.0"]);
+    let report = packages::check::check(&follower.system.layout, &rules, Some(soaked), None).await;
+    assert_eq!(version_changes(&report.unwrap().plan.unwrap()), ["fast 1:1.0 1:2.0"]);
 }

@@ -16,57 +16,57 @@ use std::{
     collections::BTreeSet, fs, os::unix::fs::PermissionsExt, process::Command, time::Duration,
 };
 
-use lockkeeper_config::settings::WithoutWayBack;
+use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::{Plan, PlanId};
-use lockkeeper_executor::packages::{run::transact, stage::stage};
-use lockkeeper_packages::plans::{self, Outcome, Way};
+use lockkeeper_executor::packages::{stage::stage, transaction::run_transaction};
+use lockkeeper_packages::plans::{self, Direction, TransactionOutcome};
 use system::System;
 use tempfile::TempDir;
 
-use crate::checking::{check, check_by};
+use crate::checking::{check, check_with};
 
 fn run(command: &mut Command) -> String {
     let out = command.output().unwrap();
-    let said = [&out.stderr, &out.stdout].map(|text| String::from_utf8_lossy(text).into_owned());
-    assert!(out.status.success(), "{command:?}: {}", said.concat());
+    let streams = [&out.stderr, &out.stdout].map(|text| String::from_utf8_lossy(text).into_owned());
+    assert!(out.status.success(), "{command:?}: {}", streams.concat());
     String::from_utf8(out.stdout).unwrap()
 }
 
 /// Creates a world-readable temporary directory, on tmpfs if possible.
-fn open_dir() -> TempDir {
+fn readable_temp_dir() -> TempDir {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     dir
 }
 
-async fn staged(system: &System) -> Plan {
+async fn check_and_stage(system: &System) -> Plan {
     let plan = check(&system.layout).await.unwrap().plan.expect("a plan");
-    stage(&system.layout, &plan.id, WithoutWayBack::Allow).await.unwrap();
+    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     plan
 }
 
-async fn apply(system: &System, id: &PlanId) -> Outcome {
-    attempt(system, id, Way::There).await
+async fn apply(system: &System, id: &PlanId) -> TransactionOutcome {
+    run_attempt(system, id, Direction::Apply).await
 }
 
-async fn undo(system: &System, id: &PlanId) -> Outcome {
-    attempt(system, id, Way::Back).await
+async fn roll_back(system: &System, id: &PlanId) -> TransactionOutcome {
+    run_attempt(system, id, Direction::Rollback).await
 }
 
 /// Counts an attempt and runs the transaction, as the executor and its transient unit do.
-async fn attempt(system: &System, id: &PlanId, way: Way) -> Outcome {
+async fn run_attempt(system: &System, id: &PlanId, direction: Direction) -> TransactionOutcome {
     let layout = &system.layout;
-    let before = plans::attempts(layout, id, way).unwrap();
-    plans::count_attempts(layout, id, way, before + 1).unwrap();
-    transact(layout, id, way, Duration::from_secs(1)).await.unwrap()
+    let before = plans::attempts(layout, id, direction).unwrap();
+    plans::set_attempts(layout, id, direction, before + 1).unwrap();
+    run_transaction(layout, id, direction, Duration::from_secs(1)).await.unwrap()
 }
 
-fn names<const N: usize>(names: [&str; N]) -> BTreeSet<String> {
+fn name_set<const N: usize>(names: [&str; N]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
 /// Formats each package of a plan like `alpha 1-1 > 2-1`.
-fn changes(plan: &Plan) -> Vec<String> {
+fn version_changes(plan: &Plan) -> Vec<String> {
     let change = |p: &lockkeeper_core::packages::plan::PackageChange| {
         format!("{} {} > {}", p.name, p.from.as_deref().unwrap_or("-"), p.to)
     };

@@ -9,7 +9,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{open_dir, run};
+use super::{readable_temp_dir, run};
 
 /// Builder for a test rpm. By default the package contains one file, `/usr/share/NAME/VERSION`.
 #[derive(Clone)]
@@ -35,14 +35,14 @@ impl Package {
     }
 
     /// Adds a scriptlet such as `%post`. It is written in Lua, so the test system needs no shell.
-    pub fn script(mut self, when: &str, lua: &str) -> Self {
-        let _ = writeln!(self.body, "{when} -p <lua>\n{lua}");
+    pub fn script(mut self, section: &str, lua: &str) -> Self {
+        let _ = writeln!(self.body, "{section} -p <lua>\n{lua}");
         self
     }
 
     /// Adds `count` files of 64 KiB. Their names are the same in every version, but their content
     /// differs.
-    pub fn files(mut self, count: u32) -> Self {
+    pub fn data_files(mut self, count: u32) -> Self {
         self.files = count;
         self
     }
@@ -71,17 +71,17 @@ impl Package {
     }
 
     /// Writes the spec file to `dir`, builds the rpm there, and returns its path.
-    fn build(&self, folder: &Path) -> PathBuf {
-        let top = folder.join("build");
+    fn build(&self, dir: &Path) -> PathBuf {
+        let top = dir.join("build");
         fs::create_dir_all(&top).unwrap();
-        let spec = folder.join(format!("{}.spec", self.name));
+        let spec = dir.join(format!("{}.spec", self.name));
         fs::write(&spec, self.spec()).unwrap();
         let define = |name: &str, value: &Path| format!("{name} {}", value.display());
         let mut build = Command::new("rpmbuild");
         build.args(["-bb", "--quiet", "--define", &define("_topdir", &top), "--define"]);
-        run(build.arg(define("_rpmdir", folder)).arg(&spec));
+        run(build.arg(define("_rpmdir", dir)).arg(&spec));
         let file = format!("{}-{}-1.noarch.rpm", self.name, self.version);
-        let package = folder.join("noarch").join(&file);
+        let package = dir.join("noarch").join(&file);
         assert!(package.exists(), "{file}");
         package
     }
@@ -94,10 +94,11 @@ pub struct Repository {
 
 impl Repository {
     pub fn with(packages: &[Package]) -> Self {
-        let repository = Self { dir: open_dir(), keys: tempfile::tempdir().unwrap() };
+        let repository = Self { dir: readable_temp_dir(), keys: tempfile::tempdir().unwrap() };
         let quick = ["--quick-gen-key", "Lab <lab@example.com>", "rsa2048", "sign", "never"];
         run(repository.gpg().args(["--quiet", "--passphrase", ""]).args(quick));
-        fs::write(repository.key(), run(repository.gpg().args(["--armor", "--export"]))).unwrap();
+        fs::write(repository.key_path(), run(repository.gpg().args(["--armor", "--export"])))
+            .unwrap();
         repository.publish(packages);
         repository
     }
@@ -110,14 +111,14 @@ impl Repository {
 
     /// Replaces the repository's contents with `packages`.
     pub fn publish(&self, packages: &[Package]) {
-        fs::remove_dir_all(self.tree()).ok();
+        fs::remove_dir_all(self.path()).ok();
         self.add(packages);
     }
 
     /// Adds `packages` to the repository and keeps the existing ones.
     pub fn add(&self, packages: &[Package]) {
-        fs::create_dir_all(self.tree()).unwrap();
-        let work = open_dir();
+        fs::create_dir_all(self.path()).unwrap();
+        let work = readable_temp_dir();
         for package in packages {
             let built = package.build(work.path());
             if package.signed {
@@ -126,13 +127,13 @@ impl Repository {
                 sign.args(["--define", "__gpg /usr/bin/gpg", "--define", &home]);
                 run(sign.args(["--define", "_gpg_name Lab", "--addsign"]).arg(&built));
             }
-            fs::copy(&built, self.tree().join(built.file_name().unwrap())).unwrap();
+            fs::copy(&built, self.path().join(built.file_name().unwrap())).unwrap();
         }
-        run(Command::new("createrepo_c").arg("--quiet").arg(self.tree()));
+        run(Command::new("createrepo_c").arg("--quiet").arg(self.path()));
     }
 
     /// Publishes a security advisory for one version of a package.
-    pub fn advise(&self, name: &str, version: &str) {
+    pub fn add_security_advisory(&self, name: &str, version: &str) {
         let file = format!("{name}-{version}-1.noarch.rpm");
         let text = format!(
             "<updates><update from=\"lab@example.com\" status=\"final\" type=\"security\" \
@@ -143,14 +144,14 @@ impl Repository {
         );
         let path = self.keys.path().join("updateinfo.xml");
         fs::write(&path, text).unwrap();
-        run(Command::new("modifyrepo_c").arg(path).arg(self.tree().join("repodata")));
+        run(Command::new("modifyrepo_c").arg(path).arg(self.path().join("repodata")));
     }
 
-    pub fn tree(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.dir.path().join("repository")
     }
 
-    pub fn key(&self) -> PathBuf {
+    pub fn key_path(&self) -> PathBuf {
         self.dir.path().join("key.asc")
     }
 }

@@ -19,7 +19,7 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn of(folder: PathBuf) -> Self {
+    pub fn start(dir: PathBuf) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let stop = Arc::new(AtomicBool::new(false));
@@ -30,7 +30,7 @@ impl Server {
                     return;
                 }
                 // Ignore I/O errors: a client may disconnect once it has what it needs.
-                let _ = answer(&folder, &stream.unwrap());
+                let _ = handle_request(&dir, &stream.unwrap());
             }
         };
         Self { address, stop, thread: Some(thread::spawn(serve)) }
@@ -49,12 +49,12 @@ impl Drop for Server {
     }
 }
 
-fn answer(folder: &Path, mut stream: &TcpStream) -> std::io::Result<()> {
+fn handle_request(dir: &Path, mut stream: &TcpStream) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream).lines();
     let request = lines.next().transpose()?.unwrap_or_default();
     while lines.next().transpose()?.is_some_and(|line| !line.is_empty()) {}
     let path = request.split(' ').nth(1).unwrap_or_default();
-    let (status, body) = match fs::read(folder.join(path.trim_start_matches('/'))) {
+    let (status, body) = match fs::read(dir.join(path.trim_start_matches('/'))) {
         Ok(body) => ("200 OK", body),
         Err(_) => ("404 Not Found", Vec::new()),
     };

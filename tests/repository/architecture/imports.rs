@@ -8,30 +8,30 @@ use regex::Regex;
 
 /// A Rust path that starts with the crate's directory: `core::time::Now` is `["core", "time",
 /// "Now"]`.
-pub type Name = Vec<String>;
+pub type RustPath = Vec<String>;
 
 /// Maps each source file to the files that it uses.
-pub type Graph = BTreeMap<Name, BTreeSet<Name>>;
+pub type ImportGraph = BTreeMap<RustPath, BTreeSet<RustPath>>;
 
 /// Builds the import graph. `files` maps each module to its code, without comments and tests.
-pub fn graph(files: &BTreeMap<Name, String>) -> Graph {
+pub fn build_graph(files: &BTreeMap<RustPath, String>) -> ImportGraph {
     let import = Regex::new(r"(?m)^ *(?:pub(?:\([^)]*\))? )?use ([^;]+);|pub\(in [^)]*\)").unwrap();
     let path = Regex::new(r"(?-u)(\.\.|\.)?(\w+(?:::\w+)*)").unwrap();
     let mut imported = BTreeMap::new();
     for (file, code) in files {
         for tree in import.captures_iter(code).filter_map(|found| found.get(1)) {
-            for (alias, target) in leaves(tree.as_str()) {
+            for (alias, target) in flatten_use_tree(tree.as_str()) {
                 imported.insert((file.clone(), alias), target);
             }
         }
     }
-    let tree = Tree { files, imported };
-    let used = |file: &Name, code: &str| -> BTreeSet<Name> {
+    let tree = ModuleTree { files, imported };
+    let used = |file: &RustPath, code: &str| -> BTreeSet<RustPath> {
         let body = import.replace_all(code, "");
         let paths = path.captures_iter(&body);
         paths
             .filter(|found| found.get(1).is_none_or(|dots| dots.as_str() == ".."))
-            .filter_map(|found| tree.home(file, file, &words(&found[2])))
+            .filter_map(|found| tree.resolve(file, file, &split_path(&found[2])))
             .filter(|home| home != file)
             .collect()
     };
@@ -40,10 +40,10 @@ pub fn graph(files: &BTreeMap<Name, String>) -> Graph {
 
 /// Returns an import cycle, if there is one. Each file in it uses the next, and the first file is
 /// repeated at the end.
-pub fn circle(mut graph: Graph) -> Option<Vec<String>> {
+pub fn find_cycle(mut graph: ImportGraph) -> Option<Vec<String>> {
     // Repeatedly remove files that use none of the remaining files: they cannot be in a cycle.
     loop {
-        let remaining: BTreeSet<Name> = graph.keys().cloned().collect();
+        let remaining: BTreeSet<RustPath> = graph.keys().cloned().collect();
         graph.retain(|_, used| !used.is_disjoint(&remaining));
         if graph.len() == remaining.len() {
             break;
@@ -60,50 +60,50 @@ pub fn circle(mut graph: Graph) -> Option<Vec<String>> {
     }
 }
 
-struct Tree<'a> {
-    files: &'a BTreeMap<Name, String>,
+struct ModuleTree<'a> {
+    files: &'a BTreeMap<RustPath, String>,
     /// Maps a file and a name that it imports to the path in the `use` statement.
-    imported: BTreeMap<(Name, String), Name>,
+    imported: BTreeMap<(RustPath, String), RustPath>,
 }
 
-impl Tree<'_> {
+impl ModuleTree<'_> {
     /// Resolves `path`, as written in `file`, to the file from which `user` gets the item. Returns
     /// `None` if the path names a module.
-    fn home(&self, user: &[String], file: &[String], path: &[String]) -> Option<Name> {
+    fn resolve(&self, user: &[String], file: &[String], path: &[String]) -> Option<RustPath> {
         let (first, rest) = path.split_first()?;
         let child = [file, &path[..1]].concat();
         let import = self.imported.get(&(file.to_vec(), first.clone()));
         match first.as_str() {
-            "crate" => self.home(user, &file[..1], rest),
-            "super" => self.home(user, file.split_last()?.1, rest),
-            "self" => self.home(user, file, rest),
-            _ if self.files.contains_key(&child) => self.home(user, &child, rest),
+            "crate" => self.resolve(user, &file[..1], rest),
+            "super" => self.resolve(user, file.split_last()?.1, rest),
+            "self" => self.resolve(user, file, rest),
+            _ if self.files.contains_key(&child) => self.resolve(user, &child, rest),
             _ => match import.filter(|target| target[0] != *first && user.starts_with(file)) {
-                Some(target) => self.home(user, file, &[target, rest].concat()),
+                Some(target) => self.resolve(user, file, &[target, rest].concat()),
                 None => Some(file.to_vec()),
             },
         }
     }
 }
 
-fn words(path: &str) -> Name {
+fn split_path(path: &str) -> RustPath {
     path.split("::").map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
 /// Flattens a `use` tree into the names that it imports, each with its full path.
-fn leaves(tree: &str) -> Vec<(String, Name)> {
+fn flatten_use_tree(tree: &str) -> Vec<(String, RustPath)> {
     let (mut open, mut found) = (Vec::new(), Vec::new());
-    for piece in tree.split_inclusive(['{', '}', ',']) {
-        let text = piece.trim_end_matches(['{', '}', ',']).trim();
-        if piece.ends_with('{') {
-            open.push(words(text));
+    for segment in tree.split_inclusive(['{', '}', ',']) {
+        let text = segment.trim_end_matches(['{', '}', ',']).trim();
+        if segment.ends_with('{') {
+            open.push(split_path(text));
         } else if !text.is_empty() {
             let (path, alias) = text.split_once(" as ").map_or((text, None), |(p, a)| (p, Some(a)));
-            let mut whole = [open.concat(), words(path)].concat();
-            whole.retain(|word| word != "self");
-            found.push((alias.unwrap_or(whole.last().unwrap()).to_owned(), whole));
+            let mut full_path = [open.concat(), split_path(path)].concat();
+            full_path.retain(|word| word != "self");
+            found.push((alias.unwrap_or(full_path.last().unwrap()).to_owned(), full_path));
         }
-        if piece.ends_with('}') {
+        if segment.ends_with('}') {
             open.pop();
         }
     }
@@ -111,34 +111,40 @@ fn leaves(tree: &str) -> Vec<(String, Name)> {
 }
 
 #[test]
-fn a_circle_is_found_however_it_is_spelled() {
-    let circle_with = |back: &str| {
+fn cycle_is_found_with_any_import_syntax() {
+    let cycle_with = |second_file: &str| {
         let files = [
             ("a", "pub use one::One;\npub use two::Two;"),
             ("a::one", "use super::Two;\npub struct One(Two);"),
-            ("a::two", back),
+            ("a::two", second_file),
         ];
-        circle(graph(&files.map(|(name, code)| (words(name), code.to_owned())).into()))
+        find_cycle(build_graph(
+            &files.map(|(name, code)| (split_path(name), code.to_owned())).into(),
+        ))
     };
-    assert_eq!(circle_with("pub struct Two { one: u8 }"), None);
-    for back in [
+    assert_eq!(cycle_with("pub struct Two { one: u8 }"), None);
+    for second_file in [
         "fn f(_: crate::one::One) {}",
         "use super::One;\nfn f(_: One) {}",
         "use crate::{one::{self}};\nfn f(_: one::One) {}",
         "use super::one::One as First;\nfn f(_: First) {}",
     ] {
-        assert_eq!(circle_with(back).unwrap(), ["a::one", "a::two", "a::one"], "{back}");
+        assert_eq!(
+            cycle_with(second_file).unwrap(),
+            ["a::one", "a::two", "a::one"],
+            "{second_file}"
+        );
     }
 }
 
 #[test]
-fn a_circle_through_a_re_export_is_found() {
+fn cycle_through_a_re_export_is_found() {
     let files = [
         ("a", ""),
         ("a::one", "pub use super::three::Three;\nfn f(_: super::two::Two) {}"),
         ("a::two", "pub struct Two(super::one::Three);"),
         ("a::three", "pub struct Three;"),
     ];
-    let graph = graph(&files.map(|(name, code)| (words(name), code.to_owned())).into());
-    assert_eq!(circle(graph).unwrap(), ["a::one", "a::two", "a::one"]);
+    let graph = build_graph(&files.map(|(name, code)| (split_path(name), code.to_owned())).into());
+    assert_eq!(find_cycle(graph).unwrap(), ["a::one", "a::two", "a::one"]);
 }

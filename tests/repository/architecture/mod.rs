@@ -11,7 +11,7 @@ use std::{
 };
 
 /// I/O, clock and async APIs that the `core` crate must not use.
-const IMPURE: &[&str] = &[
+const FORBIDDEN_IN_CORE: &[&str] = &[
     "std::fs",
     "std::net",
     "std::process",
@@ -26,33 +26,33 @@ const IMPURE: &[&str] = &[
 ];
 
 /// The line limit for source files. A longer file usually has more than one responsibility.
-const LONGEST: usize = 600;
+const MAX_FILE_LINES: usize = 600;
 
-fn sources(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn rust_files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.fold(Vec::new(), |mut found, path| {
         if path.is_dir() {
-            found.extend(sources(&path));
-        } else if path.extension().is_some_and(|ending| ending == "rs") {
+            found.extend(rust_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             found.push(path);
         }
         found
     })
 }
 
-fn root() -> PathBuf {
+fn src_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
 }
 
 /// Returns the module path of a source file.
-fn module(path: &Path) -> imports::Name {
-    let inside = path.strip_prefix(root()).unwrap().with_extension("");
+fn module_path(path: &Path) -> imports::RustPath {
+    let inside = path.strip_prefix(src_dir()).unwrap().with_extension("");
     let words = inside.iter().map(|word| word.to_str().unwrap().to_owned());
     words.filter(|word| word != "mod" && word != "lib").collect()
 }
 
 /// Returns the content of a source file without its comments.
-fn code(path: &Path) -> String {
+fn code_without_comments(path: &Path) -> String {
     let text = fs::read_to_string(path).unwrap();
     let lines = text.lines().map(|line| line.split("//").next().unwrap_or_default());
     lines.collect::<Vec<_>>().join("\n")
@@ -60,8 +60,8 @@ fn code(path: &Path) -> String {
 
 #[test]
 fn every_crate_is_in_the_overview() {
-    let overview = fs::read_to_string(root().join("../ARCHITECTURE.md")).unwrap();
-    for entry in fs::read_dir(root()).unwrap() {
+    let overview = fs::read_to_string(src_dir().join("../ARCHITECTURE.md")).unwrap();
+    for entry in fs::read_dir(src_dir()).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         assert!(overview.contains(&format!("\n| `{name}` |")), "ARCHITECTURE.md lacks {name}");
     }
@@ -77,35 +77,46 @@ fn the_executor_links_no_network_client() {
     let agent = fs::read(env!("CARGO_BIN_EXE_lockkeeperd")).unwrap();
     for name in ["reqwest", "rustls", "tokio-rustls", "hyper-rustls", "tonic", "etcd-client"] {
         let source = regex::bytes::Regex::new(&format!(r"/{name}-[0-9.]+/src/")).unwrap();
-        assert!(source.is_match(&agent), "the agent links {name} but it was not found, so the detection is broken");
+        assert!(
+            source.is_match(&agent),
+            "the agent links {name} but it was not found, so the detection is broken"
+        );
         assert!(!source.is_match(&executor), "the executor links {name}");
     }
 }
 
 #[test]
-fn no_files_use_each_other_in_a_circle() {
+fn source_files_have_no_import_cycles() {
     let tests = regex::Regex::new(r"#\[cfg\(test\)\]\n(#.*\n)*.*mod [a-z]+ \{").unwrap();
-    let without_tests = |path: &Path| tests.split(&code(path)).next().unwrap().to_owned();
-    let files = sources(&root()).iter().map(|path| (module(path), without_tests(path))).collect();
-    let graph = imports::graph(&files);
+    let without_tests =
+        |path: &Path| tests.split(&code_without_comments(path)).next().unwrap().to_owned();
+    let files = rust_files(&src_dir())
+        .iter()
+        .map(|path| (module_path(path), without_tests(path)))
+        .collect();
+    let graph = imports::build_graph(&files);
     assert!(graph.values().flatten().count() > graph.len(), "too few imports were recognized");
-    assert_eq!(imports::circle(graph), None, "move the items that these files share to a separate file");
+    assert_eq!(
+        imports::find_cycle(graph),
+        None,
+        "move the items that these files share to a separate file"
+    );
 }
 
 #[test]
 fn core_is_pure() {
-    for path in sources(&root().join("core")) {
-        let code = code(&path);
-        for word in IMPURE {
+    for path in rust_files(&src_dir().join("core")) {
+        let code = code_without_comments(&path);
+        for word in FORBIDDEN_IN_CORE {
             assert!(!code.contains(word), "{}: core may not use {word}", path.display());
         }
     }
 }
 
 #[test]
-fn files_stay_readable() {
-    for path in sources(&root()) {
+fn source_files_stay_within_the_line_limit() {
+    for path in rust_files(&src_dir()) {
         let lines = fs::read_to_string(&path).unwrap().lines().count();
-        assert!(lines <= LONGEST, "{} has {lines} lines", path.display());
+        assert!(lines <= MAX_FILE_LINES, "{} has {lines} lines", path.display());
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use regex::Regex;
 
 /// A code block, inline code span or link target, with its line number.
-pub struct Piece {
+pub struct Snippet {
     pub text: String,
     /// The language tag of a fenced code block; empty for other snippets.
     pub language: String,
@@ -21,22 +21,22 @@ pub struct Piece {
 pub struct Page {
     pub path: PathBuf,
     /// The code blocks, either fenced or indented after an empty line.
-    pub blocks: Vec<Piece>,
+    pub blocks: Vec<Snippet>,
     /// The inline code spans.
-    pub spans: Vec<Piece>,
+    pub spans: Vec<Snippet>,
     /// The targets of the page's links.
-    pub links: Vec<Piece>,
+    pub links: Vec<Snippet>,
 }
 
 impl Page {
     pub fn read(path: PathBuf) -> Self {
         let text = fs::read_to_string(&path).unwrap();
-        let (mut blocks, mut spans, mut links) = (Vec::<Piece>::new(), Vec::new(), Vec::new());
+        let (mut blocks, mut spans, mut links) = (Vec::<Snippet>::new(), Vec::new(), Vec::new());
         let (code, link) =
             (Regex::new("`([^`]+)`").unwrap(), Regex::new(r"\]\(([^)]+)\)").unwrap());
-        let piece = |text: &str, language: &str, line| {
+        let snippet = |text: &str, language: &str, line| {
             let (text, language) = (text.to_owned(), language.to_owned());
-            Piece { text, language, line }
+            Snippet { text, language, line }
         };
         // `open` is true inside an indented code block, and `fenced` inside a fenced one.
         let (mut open, mut fenced, mut after_empty) = (false, false, true);
@@ -45,12 +45,12 @@ impl Page {
             after_empty = line.is_empty();
             if let Some(language) = line.strip_prefix("```") {
                 if !fenced {
-                    blocks.push(piece("", language, number));
+                    blocks.push(snippet("", language, number));
                 }
                 (open, fenced) = (false, !fenced);
             } else if fenced || is_indented || (open && line.is_empty()) {
                 if !fenced && !open {
-                    blocks.push(piece("", "", number));
+                    blocks.push(snippet("", "", number));
                 }
                 open = !fenced;
                 let block = blocks.last_mut().unwrap();
@@ -58,11 +58,11 @@ impl Page {
                 block.text.push('\n');
             } else {
                 open = false;
-                let of_table = line.replace("\\|", "|");
+                let unescaped = line.replace("\\|", "|");
                 spans.extend(
-                    code.captures_iter(&of_table).map(|found| piece(&found[1], "", number)),
+                    code.captures_iter(&unescaped).map(|found| snippet(&found[1], "", number)),
                 );
-                links.extend(link.captures_iter(line).map(|found| piece(&found[1], "", number)));
+                links.extend(link.captures_iter(line).map(|found| snippet(&found[1], "", number)));
             }
         }
         assert!(!fenced, "{}: unterminated code block", path.display());
@@ -76,18 +76,18 @@ impl Page {
     }
 
     /// Returns all code blocks and inline code spans, with their line numbers.
-    pub fn code(&self) -> impl Iterator<Item = (&str, usize)> {
-        self.blocks.iter().chain(&self.spans).map(|piece| (piece.text.as_str(), piece.line))
+    pub fn code_snippets(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.blocks.iter().chain(&self.spans).map(|snippet| (snippet.text.as_str(), snippet.line))
     }
 }
 
 /// Returns the link anchor (the part after `#`) of each heading in `text`.
-pub fn sections(text: &str) -> BTreeSet<String> {
+pub fn heading_anchors(text: &str) -> BTreeSet<String> {
     let headings = text.lines().filter(|line| line.starts_with('#'));
-    let letters = |heading: &str| -> String {
+    let to_anchor = |heading: &str| -> String {
         let title = heading.trim_start_matches('#').trim().to_lowercase();
         let kept = title.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
         kept.map(|c| if c == ' ' { '-' } else { c }).collect()
     };
-    headings.map(letters).collect()
+    headings.map(to_anchor).collect()
 }

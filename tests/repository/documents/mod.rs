@@ -14,177 +14,182 @@ use std::{
 use clap::{Parser, error::ErrorKind};
 use lockkeeper_config as config;
 use lockkeeper_rebootctl::Args;
-use markdown::{Page, sections};
+use markdown::{Page, heading_anchors};
 use regex::Regex;
 
-fn tree() -> &'static Path {
+fn repo_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn pages() -> Vec<Page> {
-    let folders = ["docs", "docs/design"].map(|folder| fs::read_dir(tree().join(folder)).unwrap());
-    let files = folders.into_iter().flatten().map(|entry| entry.unwrap().path());
+fn read_all_pages() -> Vec<Page> {
+    let dirs = ["docs", "docs/design"].map(|dir| fs::read_dir(repo_root().join(dir)).unwrap());
+    let files = dirs.into_iter().flatten().map(|entry| entry.unwrap().path());
     let mut paths: Vec<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|e| e == "md")).collect();
     paths.sort();
     let top = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md"];
-    paths.extend(top.map(|name| tree().join(name)));
+    paths.extend(top.map(|name| repo_root().join(name)));
     assert!(paths.len() > 20, "{paths:?}");
     paths.into_iter().map(Page::read).collect()
 }
 
 /// Fails the test with all of `problems`, if there are any.
-fn none(wrong: &[String]) {
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+fn assert_no_problems(problems: &[String]) {
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
 /// Returns the usage error that `rebootctl` gives for `arguments`, if any. With `allow_incomplete`,
 /// required arguments may be missing, because prose may mention a command without them.
-fn refused(arguments: &[String], mention: bool) -> Option<String> {
+fn usage_error(arguments: &[String], allow_incomplete: bool) -> Option<String> {
     let given = std::iter::once("rebootctl").chain(arguments.iter().map(String::as_str));
     let error = Args::try_parse_from(given).err()?;
-    let fine = match error.kind() {
+    let is_acceptable = match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => true,
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
         | ErrorKind::MissingSubcommand
-        | ErrorKind::MissingRequiredArgument => mention,
+        | ErrorKind::MissingRequiredArgument => allow_incomplete,
         _ => false,
     };
-    (!fine).then(|| error.to_string())
+    (!is_acceptable).then(|| error.to_string())
 }
 
 #[test]
-fn each_command_is_one_that_rebootctl_takes() {
-    let (mut seen, mut wrong) = (0, Vec::new());
-    for page in pages() {
+fn documented_rebootctl_commands_parse() {
+    let (mut seen, mut problems) = (0, Vec::new());
+    for page in read_all_pages() {
         let commands = page.blocks.iter().map(|block| (block.text.as_str(), block.line, false));
         let spans = page.spans.iter().map(|span| (span.text.as_str(), span.line, true));
-        for (text, line, mention) in commands.chain(spans) {
-            for call in shell::calls(text, "rebootctl") {
+        for (text, line, allow_incomplete) in commands.chain(spans) {
+            for call in shell::find_invocations(text, "rebootctl") {
                 seen += 1;
-                let said = refused(&call.arguments, mention || call.is_cut);
-                let place = |said| {
+                let error = usage_error(&call.arguments, allow_incomplete || call.is_truncated);
+                let with_location = |error| {
                     format!(
-                        "{}:{line}: rebootctl {}: {said}",
+                        "{}:{line}: rebootctl {}: {error}",
                         page.name(),
                         call.arguments.join(" ")
                     )
                 };
-                wrong.extend(said.map(place));
+                problems.extend(error.map(with_location));
             }
         }
     }
-    none(&wrong);
+    assert_no_problems(&problems);
     assert!(seen > 200, "only {seen} were found");
 }
 
 #[test]
-fn each_example_of_a_configuration_is_good() {
-    let (mut seen, mut wrong) = (BTreeSet::new(), Vec::new());
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("example.toml");
+fn configuration_examples_are_valid() {
+    let (mut seen, mut problems) = (BTreeSet::new(), Vec::new());
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("example.toml");
     let table = Regex::new(r"(?m)^(\[\[?[a-z_]+\]\]?|strategy = .*)$").unwrap();
-    for page in pages() {
+    for page in read_all_pages() {
         for block in page.blocks.iter().filter(|block| block.language == "toml") {
             fs::write(&file, &block.text).unwrap();
             // An example may start with a comment that gives the path of its file.
-            let place = block.text.lines().next().and_then(|line| line.strip_prefix("# /"));
-            let whose = match place {
+            let example_path = block.text.lines().next().and_then(|line| line.strip_prefix("# /"));
+            let owner = match example_path {
                 Some(path) if path.ends_with("/hub.toml") => "hub",
                 Some(path) if !path.starts_with("etc/lockkeeper/") => "another",
                 _ => "agent",
             };
-            let error = match whose {
+            let error = match owner {
                 "hub" => config::hub::load(&file).err().map(|errors| errors.to_string()),
                 "another" => block.text.parse::<toml::Table>().err().map(|error| error.to_string()),
                 _ => config::load_file(&file).err().map(|errors| errors.to_string()),
             };
-            wrong.extend(error.map(|error| format!("{}:{}: {error}", page.name(), block.line)));
-            seen.insert((whose, page.name()));
+            problems.extend(error.map(|error| format!("{}:{}: {error}", page.name(), block.line)));
+            seen.insert((owner, page.name()));
         }
         // A TOML block that is not marked as `toml` would escape this check.
         let bare = page
             .blocks
             .iter()
             .filter(|block| block.language.is_empty() && table.is_match(&block.text));
-        wrong.extend(
+        problems.extend(
             bare.map(|block| format!("{}:{}: TOML without ```toml", page.name(), block.line)),
         );
     }
-    none(&wrong);
-    let whose: BTreeSet<_> = seen.iter().map(|(whose, _)| *whose).collect();
-    assert_eq!(whose, ["agent", "another", "hub"].into());
+    assert_no_problems(&problems);
+    let owners: BTreeSet<_> = seen.iter().map(|(owner, _)| *owner).collect();
+    assert_eq!(owners, ["agent", "another", "hub"].into());
     assert!(seen.len() > 12, "{seen:?}");
 }
 
 #[test]
-fn each_link_leads_to_a_page_and_a_section() {
-    let (mut seen, mut wrong) = (0, Vec::new());
-    for page in pages() {
+fn links_point_to_existing_pages_and_sections() {
+    let (mut seen, mut problems) = (0, Vec::new());
+    for page in read_all_pages() {
         for link in page.links.iter().filter(|link| !link.text.contains("://")) {
             seen += 1;
             let (file, section) = link.text.split_once('#').unwrap_or((&link.text, ""));
             let path =
                 if file.is_empty() { page.path.clone() } else { page.path.with_file_name(file) };
-            let is_there = match fs::read_to_string(&path) {
-                Ok(text) => section.is_empty() || sections(&text).contains(section),
+            let exists = match fs::read_to_string(&path) {
+                Ok(text) => section.is_empty() || heading_anchors(&text).contains(section),
                 // Images cannot be read as text, so only check that the file exists.
                 Err(_) => section.is_empty() && path.is_file(),
             };
-            if !is_there {
-                wrong.push(format!("{}:{}: broken link to {}", page.name(), link.line, link.text));
+            if !exists {
+                problems.push(format!(
+                    "{}:{}: broken link to {}",
+                    page.name(),
+                    link.line,
+                    link.text
+                ));
             }
         }
     }
-    none(&wrong);
+    assert_no_problems(&problems);
     assert!(seen > 150, "only {seen} were found");
 }
 
 #[test]
 fn each_page_is_in_the_table_of_the_readme() {
-    let readme = Page::read(tree().join("README.md"));
+    let readme = Page::read(repo_root().join("README.md"));
     let linked: BTreeSet<_> = readme.links.iter().map(|link| link.text.as_str()).collect();
-    let all = pages();
+    let all = read_all_pages();
     let names = all.iter().map(Page::name).filter(|name| name != "README.md");
     let missing: Vec<_> = names.filter(|name| !linked.contains(name.as_str())).collect();
-    none(&missing);
+    assert_no_problems(&missing);
 }
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "runs the cluster lab's Python script")]
-fn each_command_block_is_typed_on_a_node_or_left_out_with_a_reason() {
-    let script = tree().join("tests/cluster/lab/blocks.py");
-    let done = std::process::Command::new("python3").arg(script).output().unwrap();
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+fn each_command_block_is_run_in_the_lab_or_skipped_with_a_reason() {
+    let script = repo_root().join("tests/cluster/lab/blocks.py");
+    let output = std::process::Command::new("python3").arg(script).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
-fn each_target_of_make_is_one() {
-    let makefile = fs::read_to_string(tree().join("Makefile")).unwrap();
-    let mut wrong = Vec::new();
-    for page in pages() {
-        for (text, line) in page.code() {
-            for call in shell::calls(text, "make") {
+fn documented_make_targets_exist() {
+    let makefile = fs::read_to_string(repo_root().join("Makefile")).unwrap();
+    let mut problems = Vec::new();
+    for page in read_all_pages() {
+        for (text, line) in page.code_snippets() {
+            for call in shell::find_invocations(text, "make") {
                 let target = call.arguments.first().cloned().unwrap_or_default();
                 if !makefile.lines().any(|rule| rule.starts_with(&format!("{target}:"))) {
-                    wrong.push(format!("{}:{line}: make {target}", page.name()));
+                    problems.push(format!("{}:{line}: make {target}", page.name()));
                 }
             }
         }
     }
-    none(&wrong);
+    assert_no_problems(&problems);
 }
 
 #[test]
-fn each_shipped_file_is_shipped() {
+fn documented_package_files_exist() {
     let path = Regex::new(r"/(usr/share/lockkeeper|usr/lib/systemd/system)/[\w./@-]*\w").unwrap();
-    let (mut seen, mut wrong) = (0, Vec::new());
-    for page in pages() {
-        for (text, line) in page.code() {
+    let (mut seen, mut problems) = (0, Vec::new());
+    for page in read_all_pages() {
+        for (text, line) in page.code_snippets() {
             for found in path.find_iter(text) {
                 seen += 1;
-                if !tree().join("units").join(&found.as_str()[1..]).exists() {
-                    wrong.push(format!(
+                if !repo_root().join("units").join(&found.as_str()[1..]).exists() {
+                    problems.push(format!(
                         "{}:{line}: {} is not shipped",
                         page.name(),
                         found.as_str()
@@ -193,6 +198,6 @@ fn each_shipped_file_is_shipped() {
             }
         }
     }
-    none(&wrong);
+    assert_no_problems(&problems);
     assert!(seen > 5, "only {seen} were found");
 }

@@ -2,23 +2,23 @@
 //! as a shell would.
 
 /// One invocation of a program in an example.
-pub struct Call {
+pub struct Invocation {
     pub arguments: Vec<String>,
     /// Whether the example omits further arguments with `…`.
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 
 /// Placeholders that the examples use for typed values, each with a valid substitute.
-const VALUES: [(&str, &str); 2] = [("RFC3339", "2026-12-24T02:30:00Z"), ("N", "2")];
+const PLACEHOLDER_VALUES: [(&str, &str); 2] = [("RFC3339", "2026-12-24T02:30:00Z"), ("N", "2")];
 
 /// Returns all invocations of `program` in `code`.
-pub fn calls(code: &str, program: &str) -> Vec<Call> {
-    let whole = code.replace("\\\n", " ");
-    whole.lines().filter_map(|line| after(line, program)).map(call).collect()
+pub fn find_invocations(code: &str, program: &str) -> Vec<Invocation> {
+    let joined = code.replace("\\\n", " ");
+    joined.lines().filter_map(|line| strip_program(line, program)).map(parse_invocation).collect()
 }
 
 /// Returns the rest of the line if `line` invokes `program`.
-fn after<'a>(line: &'a str, program: &str) -> Option<&'a str> {
+fn strip_program<'a>(line: &'a str, program: &str) -> Option<&'a str> {
     let words = line.trim_start().trim_start_matches("$ ").trim_start_matches("sudo ");
     let words = words.strip_prefix("ExecStart=/usr/bin/").unwrap_or(words);
     let rest = words.strip_prefix(program)?;
@@ -27,7 +27,7 @@ fn after<'a>(line: &'a str, program: &str) -> Option<&'a str> {
 
 /// Splits `text` into arguments. Stops at a comment, a shell operator, or three spaces (which start
 /// a column of explanations). Optional arguments such as `[--json]` are included.
-fn call(text: &str) -> Call {
+fn parse_invocation(text: &str) -> Invocation {
     let (mut words, mut word, mut quoted, mut blanks) = (Vec::new(), String::new(), false, 0);
     for letter in text.chars() {
         match letter {
@@ -55,7 +55,7 @@ fn call(text: &str) -> Call {
         words.push(word);
     }
     let value = |word: String| {
-        let value = VALUES.iter().find(|(name, _)| *name == word);
+        let value = PLACEHOLDER_VALUES.iter().find(|(name, _)| *name == word);
         value.map_or(word, |(_, value)| (*value).to_owned())
     };
     let mut arguments: Vec<String> = words.into_iter().map(value).collect();
@@ -63,5 +63,5 @@ fn call(text: &str) -> Call {
     let is_option = |at: usize| at > 0 && arguments[at - 1].starts_with("--");
     let cut = (0..arguments.len()).find(|at| arguments[*at] == "…" && !is_option(*at));
     arguments.truncate(cut.unwrap_or(arguments.len()));
-    Call { arguments, is_cut: cut.is_some() }
+    Invocation { arguments, is_truncated: cut.is_some() }
 }

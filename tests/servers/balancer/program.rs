@@ -11,7 +11,7 @@ use std::{
 
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
-    etcd::{Access, EtcdStore},
+    etcd::{EtcdAccess, EtcdStore},
 };
 use support::{etcd::Cluster, wait::eventually};
 
@@ -25,9 +25,9 @@ struct Bench {
 }
 
 /// A `rebootctl balancer` process, killed on drop.
-struct Running(Child);
+struct RunningBalancer(Child);
 
-impl Drop for Running {
+impl Drop for RunningBalancer {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -38,42 +38,42 @@ impl Bench {
     async fn new(members: u8) -> Self {
         let bench =
             Self { cluster: Cluster::start(members).await, dir: tempfile::tempdir().unwrap() };
-        fs::create_dir(bench.at("conf.d")).unwrap();
-        fs::create_dir(bench.at("templates")).unwrap();
-        let here = bench.dir.path().display();
+        fs::create_dir(bench.path("conf.d")).unwrap();
+        fs::create_dir(bench.path("templates")).unwrap();
+        let dir = bench.dir.path().display();
         let resource = format!(
-            "[template]\nsrc = \"list.tmpl\"\ndest = \"{here}/list\"\nmode = \"0640\"\n\
+            "[template]\nsrc = \"list.tmpl\"\ndest = \"{dir}/list\"\nmode = \"0640\"\n\
              prefix = \"/lockkeeper/v1\"\nkeys = [\"/service\"]\n\
-             check_cmd = \"test ! -e {here}/refuse && cat {{{{.src}}}} > {here}/checked\"\n\
-             reload_cmd = \"echo >> {here}/reloads && test ! -e {here}/broken\"\n"
+             check_cmd = \"test ! -e {dir}/refuse && cat {{{{.src}}}} > {dir}/checked\"\n\
+             reload_cmd = \"echo >> {dir}/reloads && test ! -e {dir}/broken\"\n"
         );
         bench.write("conf.d/list.toml", &resource);
         bench.write("templates/list.tmpl", TEMPLATE);
         bench
     }
 
-    fn at(&self, name: &str) -> PathBuf {
+    fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     fn write(&self, name: &str, text: &str) {
-        fs::write(self.at(name), text).unwrap();
+        fs::write(self.path(name), text).unwrap();
     }
 
     fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.at(name)).unwrap_or_default()
+        fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
-    fn reloads(&self) -> usize {
+    fn reload_count(&self) -> usize {
         self.read("reloads").lines().count()
     }
 
     /// Publishes a node record with the given service state, as an agent does.
     async fn publish(&self, node: &str, service: &str) {
-        let access = Access {
+        let access = EtcdAccess {
             endpoints: self.cluster.endpoints(),
             timeout: Duration::from_secs(2),
-            ..Access::default()
+            ..EtcdAccess::default()
         };
         let store = SlotStore::Etcd(EtcdStore::new(&access, "/lockkeeper/v1"));
         let record = NodeRecord {
@@ -85,7 +85,10 @@ impl Bench {
             report: None,
             address: None,
         };
-        eventually("the record is published", || async { store.publish(node, &record).await.ok() }).await;
+        eventually("the record is published", || async {
+            store.publish_record(node, &record).await.ok()
+        })
+        .await;
     }
 
     fn command(&self) -> Command {
@@ -97,135 +100,139 @@ impl Bench {
         command
     }
 
-    fn start(&self) -> Running {
-        let log = fs::File::options().create(true).append(true).open(self.at("log")).unwrap();
-        Running(self.command().stderr(Stdio::from(log)).spawn().unwrap())
+    fn start(&self) -> RunningBalancer {
+        let log = fs::File::options().create(true).append(true).open(self.path("log")).unwrap();
+        RunningBalancer(self.command().stderr(Stdio::from(log)).spawn().unwrap())
     }
 
-    fn once(&self, more: &[&str]) -> Output {
-        self.command().arg("--onetime").args(more).output().unwrap()
+    fn run_once(&self, extra_args: &[&str]) -> Output {
+        self.command().arg("--onetime").args(extra_args).output().unwrap()
     }
 
-    async fn shows(&self, text: &str) {
+    async fn wait_for_output(&self, text: &str) {
         eventually(&format!("{text:?} is written and reloaded"), || async {
-            (self.read("list") == text && !self.at(".list.unread").exists()).then_some(())
+            (self.read("list") == text && !self.path(".list.unread").exists()).then_some(())
         })
         .await;
     }
 
-    async fn says(&self, text: &str) {
-        let what = format!("the log contains {text:?}");
-        eventually(&what, || async { self.read("log").contains(text).then_some(()) }).await;
+    async fn wait_for_log(&self, text: &str) {
+        let condition = format!("the log contains {text:?}");
+        eventually(&condition, || async { self.read("log").contains(text).then_some(()) }).await;
     }
 }
 
-fn said(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[tokio::test]
-async fn a_file_follows_the_nodes_and_its_program_is_told_of_each_change() {
+async fn each_node_change_rewrites_the_file_and_triggers_a_reload() {
     let bench = Bench::new(1).await;
     bench.publish("a", "in-service").await;
     bench.publish("b", "in-service").await;
     let _running = bench.start();
-    bench.shows("a=in-service\nb=in-service\n").await;
-    assert_eq!(fs::metadata(bench.at("list")).unwrap().permissions().mode() & 0o777, 0o640);
+    bench.wait_for_output("a=in-service\nb=in-service\n").await;
+    assert_eq!(fs::metadata(bench.path("list")).unwrap().permissions().mode() & 0o777, 0o640);
     assert_eq!(bench.read("checked"), bench.read("list"), "the checked file is the one installed");
     bench.publish("b", "draining").await;
-    bench.shows("a=in-service\nb=draining\n").await;
+    bench.wait_for_output("a=in-service\nb=draining\n").await;
     bench.publish("b", "in-service").await;
-    bench.shows("a=in-service\nb=in-service\n").await;
-    assert_eq!(bench.reloads(), 3);
+    bench.wait_for_output("a=in-service\nb=in-service\n").await;
+    assert_eq!(bench.reload_count(), 3);
 }
 
 #[tokio::test]
-async fn the_last_good_file_stays_while_etcd_is_away_or_the_new_one_is_refused() {
+async fn the_last_good_file_is_kept_while_etcd_is_down_or_the_check_fails() {
     let mut bench = Bench::new(1).await;
     bench.publish("a", "in-service").await;
     let _running = bench.start();
-    bench.shows("a=in-service\n").await;
+    bench.wait_for_output("a=in-service\n").await;
 
     bench.write("refuse", "");
     bench.publish("a", "down").await;
-    bench.says("check_cmd failed").await;
-    assert_eq!((bench.read("list").as_str(), bench.reloads()), ("a=in-service\n", 1));
-    assert!(!bench.at(".list.staged").exists());
-    fs::remove_file(bench.at("refuse")).unwrap();
-    bench.shows("a=down\n").await;
+    bench.wait_for_log("check_cmd failed").await;
+    assert_eq!((bench.read("list").as_str(), bench.reload_count()), ("a=in-service\n", 1));
+    assert!(!bench.path(".list.staged").exists());
+    fs::remove_file(bench.path("refuse")).unwrap();
+    bench.wait_for_output("a=down\n").await;
 
     bench.cluster.kill(0);
-    bench.says("connection refused").await;
-    assert_eq!((bench.read("list").as_str(), bench.reloads()), ("a=down\n", 2));
+    bench.wait_for_log("connection refused").await;
+    assert_eq!((bench.read("list").as_str(), bench.reload_count()), ("a=down\n", 2));
     bench.cluster.restart(0);
     bench.publish("a", "in-service").await;
-    bench.shows("a=in-service\n").await;
-    bench.says("all is well again").await;
+    bench.wait_for_output("a=in-service\n").await;
+    bench.wait_for_log("all is well again").await;
 }
 
 #[tokio::test]
-async fn another_member_is_watched_when_one_is_gone() {
+async fn the_watch_fails_over_when_a_member_dies() {
     let mut bench = Bench::new(3).await;
     bench.publish("a", "in-service").await;
     let _running = bench.start();
-    bench.shows("a=in-service\n").await;
+    bench.wait_for_output("a=in-service\n").await;
     // The balancer watches the first endpoint.
     bench.cluster.kill(0);
     bench.publish("a", "draining").await;
-    bench.shows("a=draining\n").await;
+    bench.wait_for_output("a=draining\n").await;
 }
 
 /// A frozen etcd member keeps its connections open but sends nothing.
 #[tokio::test]
-async fn another_member_is_watched_when_one_is_frozen() {
+async fn the_watch_fails_over_when_a_member_freezes() {
     let bench = Bench::new(3).await;
     bench.publish("a", "in-service").await;
     let _running = bench.start();
-    bench.shows("a=in-service\n").await;
+    bench.wait_for_output("a=in-service\n").await;
     bench.cluster.freeze(0);
     bench.publish("a", "draining").await;
-    bench.shows("a=draining\n").await;
+    bench.wait_for_output("a=draining\n").await;
     bench.cluster.thaw(0);
 }
 
 #[tokio::test]
-async fn a_file_that_was_not_read_yet_is_read_after_a_crash_and_after_a_failure() {
+async fn a_pending_reload_is_retried_after_a_crash_or_a_failure() {
     let bench = Bench::new(1).await;
     bench.publish("a", "in-service").await;
     bench.write("broken", "");
-    let failed = bench.once(&[]);
+    let failed = bench.run_once(&[]);
     assert_eq!(failed.status.code(), Some(1));
-    assert!(said(&failed).contains("reload_cmd failed"), "{}", said(&failed));
+    assert!(stderr(&failed).contains("reload_cmd failed"), "{}", stderr(&failed));
     assert_eq!(bench.read("list"), "a=in-service\n");
     // The state now matches a crash: the file is up to date, but the load balancer has not reloaded
     // it.
-    fs::remove_file(bench.at("broken")).unwrap();
-    let done = bench.once(&[]);
+    fs::remove_file(bench.path("broken")).unwrap();
+    let done = bench.run_once(&[]);
     assert!(
-        done.status.success() && said(&done).contains("pending reload_cmd has succeeded"),
+        done.status.success() && stderr(&done).contains("pending reload_cmd has succeeded"),
         "{}",
-        said(&done)
+        stderr(&done)
     );
-    assert_eq!(bench.reloads(), 2);
-    assert!(bench.once(&[]).status.success());
-    assert_eq!(bench.reloads(), 2, "no reload without a change");
+    assert_eq!(bench.reload_count(), 2);
+    assert!(bench.run_once(&[]).status.success());
+    assert_eq!(bench.reload_count(), 2, "no reload without a change");
 }
 
 #[tokio::test]
-async fn a_value_that_is_no_plain_word_gets_into_no_file() {
+async fn values_with_special_characters_are_not_rendered_by_default() {
     let bench = Bench::new(1).await;
     bench.publish("a", "in-service").await;
     bench.publish("b", "x; } load_module evil.so;").await;
-    let output = bench.once(&[]);
+    let output = bench.run_once(&[]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(said(&output).contains("/service/b does not hold a plain word"), "{}", said(&output));
+    assert!(
+        stderr(&output).contains("/service/b does not hold a plain word"),
+        "{}",
+        stderr(&output)
+    );
     assert_eq!(bench.read("list"), "a=in-service\n");
-    assert!(bench.once(&["--any-values"]).status.success());
+    assert!(bench.run_once(&["--any-values"]).status.success());
     assert!(bench.read("list").contains("evil.so"));
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_a_resource_is_said_and_the_others_are_made() {
+async fn invalid_resources_are_reported_and_valid_ones_still_rendered() {
     let bench = Bench::new(1).await;
     bench.publish("a", "in-service").await;
     bench.write(
@@ -237,10 +244,11 @@ async fn what_is_wrong_with_a_resource_is_said_and_the_others_are_made() {
         "conf.d/here.toml",
         "[template]\nsrc = \"x\"\ndest = \"x\"\nkeys = [\"/service\"]\n",
     );
-    let at = bench.at("other").display().to_string();
-    let lost = format!("[template]\nsrc = \"lost.tmpl\"\ndest = \"{at}\"\nkeys = [\"/service\"]\n");
-    bench.write("conf.d/lost.toml", &lost);
-    let output = bench.once(&[]);
+    let dest = bench.path("other").display().to_string();
+    let missing_template =
+        format!("[template]\nsrc = \"lost.tmpl\"\ndest = \"{dest}\"\nkeys = [\"/service\"]\n");
+    bench.write("conf.d/lost.toml", &missing_template);
+    let output = bench.run_once(&[]);
     assert_eq!(output.status.code(), Some(1));
     for part in [
         "unknown field `own`",
@@ -248,14 +256,14 @@ async fn what_is_wrong_with_a_resource_is_said_and_the_others_are_made() {
         "here.toml: dest must be the whole path of a file",
         "lost.tmpl",
     ] {
-        assert!(said(&output).contains(part), "{part}: {}", said(&output));
+        assert!(stderr(&output).contains(part), "{part}: {}", stderr(&output));
     }
     assert_eq!(bench.read("list"), "a=in-service\n");
-    assert!(!bench.at("other").exists());
+    assert!(!bench.path("other").exists());
 }
 
 #[tokio::test]
-async fn the_etcd_of_the_machines_configuration_is_read_by_itself() {
+async fn etcd_endpoints_default_to_the_machines_configuration() {
     let bench = Bench::new(1).await;
     bench.publish("a", "in-service").await;
     let root = tempfile::tempdir().unwrap();
@@ -270,24 +278,24 @@ async fn the_etcd_of_the_machines_configuration_is_read_by_itself() {
         .env_clear()
         .output()
         .unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr(&output));
     assert_eq!(bench.read("list"), "a=in-service\n");
 }
 
 #[tokio::test]
-async fn an_etcd_that_was_set_up_anew_takes_nobody_out_of_service() {
+async fn an_empty_replacement_etcd_takes_no_node_out_of_service() {
     let mut bench = Bench::new(1).await;
     bench.publish("a", "in-service").await;
     bench.publish("b", "in-service").await;
     let running = bench.start();
-    bench.shows("a=in-service\nb=in-service\n").await;
+    bench.wait_for_output("a=in-service\nb=in-service\n").await;
     drop(running);
     bench.cluster = Cluster::start(1).await;
     let _running = bench.start();
-    bench.says("etcd does not list a, b any more").await;
+    bench.wait_for_log("etcd does not list a, b any more").await;
     bench.publish("a", "draining").await;
-    bench.shows("a=draining\nb=in-service\n").await;
+    bench.wait_for_output("a=draining\nb=in-service\n").await;
     bench.publish("b", "in-service").await;
     bench.publish("a", "in-service").await;
-    bench.shows("a=in-service\nb=in-service\n").await;
+    bench.wait_for_output("a=in-service\nb=in-service\n").await;
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::template::{Keys, Template, Value};
+use lockkeeper_core::template::{Template, TemplateKeys, TemplateValue};
 
 const KEYS: &[(&str, &str)] = &[
     ("/address/a", "192.0.2.1"),
@@ -16,18 +16,18 @@ const KEYS: &[(&str, &str)] = &[
     ("/tree/two", "2"),
 ];
 
-fn keys() -> Keys {
+fn keys() -> TemplateKeys {
     KEYS.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
 fn render(template: &str) -> Result<String, String> {
-    let made = Template::parse(template).and_then(|t| t.render(&Value::Nothing, &keys()));
-    made.map_err(|error| error.to_string())
+    let rendered = Template::parse(template).and_then(|t| t.render(&TemplateValue::Nil, &keys()));
+    rendered.map_err(|error| error.to_string())
 }
 
 /// Templates and their expected output. Most were verified against Go's text/template with confd's
 /// functions.
-const AS_GO_DOES: &[(&str, &str)] = &[
+const GO_COMPATIBLE_CASES: &[(&str, &str)] = &[
     ("plain { text }", "plain { text }"),
     ("a {{/* nothing */}} b", "a  b"),
     ("a \n {{- /* nothing */ -}} \n b", "ab"),
@@ -78,14 +78,14 @@ const AS_GO_DOES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn what_is_known_is_done_as_go_does_it() {
-    for (template, expected) in AS_GO_DOES {
+fn supported_constructs_render_as_in_go() {
+    for (template, expected) in GO_COMPATIBLE_CASES {
         assert_eq!(render(template).as_deref(), Ok(*expected), "{template}");
     }
 }
 
 #[test]
-fn what_is_not_known_or_not_there_is_an_error_with_its_line() {
+fn invalid_templates_and_missing_values_are_errors_with_a_line_number() {
     let errors = [
         ("x\n{{ getv \"/no\" }}", "line 2: getv: there is no key /no"),
         (
@@ -139,25 +139,26 @@ fn what_is_not_known_or_not_there_is_an_error_with_its_line() {
 }
 
 #[test]
-fn a_check_command_is_told_the_file() {
+fn check_cmd_receives_the_staged_file_as_src() {
     let src = BTreeMap::from([("src".to_owned(), "/etc/x/.new".to_owned())]);
-    let made = |text: &str| {
+    let render_command = |text: &str| {
         let template = Template::parse(text).unwrap();
-        template.render(&Value::Map(src.clone()), &Keys::default())
+        template.render(&TemplateValue::Map(src.clone()), &TemplateKeys::default())
     };
-    assert_eq!(made("nginx -t -c {{.src}}").unwrap(), "nginx -t -c /etc/x/.new");
-    assert_eq!(made("x {{ .src }} {{$.src}}").unwrap(), "x /etc/x/.new /etc/x/.new");
-    assert!(made("x {{.dest}}").is_err());
+    assert_eq!(render_command("nginx -t -c {{.src}}").unwrap(), "nginx -t -c /etc/x/.new");
+    assert_eq!(render_command("x {{ .src }} {{$.src}}").unwrap(), "x /etc/x/.new /etc/x/.new");
+    assert!(render_command("x {{.dest}}").is_err());
 }
 
 /// No input may make the template interpreter panic or loop forever.
 #[test]
-fn odd_templates_are_refused_quietly() {
-    let whole = AS_GO_DOES.iter().map(|(template, _)| *template).collect::<Vec<_>>().join("\n");
-    let letters: Vec<(usize, char)> = whole.char_indices().collect();
+fn truncated_and_mutated_templates_do_not_panic() {
+    let source =
+        GO_COMPATIBLE_CASES.iter().map(|(template, _)| *template).collect::<Vec<_>>().join("\n");
+    let letters: Vec<(usize, char)> = source.char_indices().collect();
     for (at, letter) in &letters {
-        let _ = render(&whole[..*at]);
-        let _ = render(&whole[*at..]);
-        let _ = render(&format!("{}{}", &whole[..*at], &whole[at + letter.len_utf8()..]));
+        let _ = render(&source[..*at]);
+        let _ = render(&source[*at..]);
+        let _ = render(&format!("{}{}", &source[..*at], &source[at + letter.len_utf8()..]));
     }
 }

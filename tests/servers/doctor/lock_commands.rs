@@ -3,66 +3,67 @@
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    fleet::record::Report,
+    fleet::record::NodeReport,
     lock::{
-        change::{AdminOp, Change},
+        change::{AdminOp, SemaphoreChange},
         semaphore::Halt,
     },
 };
 use support::{etcd::Cluster, wait::eventually};
 use tokio::process::Child;
 
-use super::{Machine, holder, lives, program, rebootctl, record, run, store};
+use super::{Machine, holder, publish_live_node, rebootctl, rebootctl_command, record, run, store};
 
 /// A machine in the groups `db` and `rack`, with its agent.
-struct Member {
+struct Node {
     machine: Machine,
     _agent: Child,
 }
 
-impl Member {
+impl Node {
     async fn join(cluster: &Cluster) -> Self {
         let machine = Machine::new(&format!(
             "strategy = \"etcd-lock\"\n[lock]\ngroup = [\"db\", \"rack\"]\n[etcd]\nendpoints = {:?}\n",
             cluster.endpoints()
         ));
-        let member = Self { _agent: machine.agent(), machine };
+        let node = Self { _agent: machine.spawn_agent(), machine };
         eventually("the agent responds", || async {
-            (member.run("status").await.0 == 0).then_some(())
+            (node.run("status").await.0 == 0).then_some(())
         })
         .await;
-        member
+        node
     }
 
     async fn run(&self, command: &str) -> (i32, String) {
         let address = self.machine.bus.address();
-        run(program().env("DBUS_SYSTEM_BUS_ADDRESS", address).args(command.split(' '))).await
+        run(rebootctl_command().env("DBUS_SYSTEM_BUS_ADDRESS", address).args(command.split(' ')))
+            .await
     }
 
-    async fn ok(&self, command: &str) -> String {
+    async fn run_ok(&self, command: &str) -> String {
         let (code, text) = self.run(command).await;
         assert_eq!(code, 0, "{command}: {text}");
         text
     }
 }
 
-async fn fail_update(cluster: &Cluster, group: &str, by: &str, reason: &str) {
+async fn halt_for_failed_update(cluster: &Cluster, group: &str, by: &str, reason: &str) {
     let (by, reason) = (by.to_owned(), reason.to_owned());
     let (since, release) = (Timestamp::UNIX_EPOCH, Some("plan".to_owned()));
     let halt = Halt { reason: reason.clone(), by: by.clone(), since, release, expires: None };
-    let change = Change { op: AdminOp::Halt { halt, for_secs: None }, by, reason };
-    store(cluster).admin(group, &change).await.unwrap();
+    let change = SemaphoreChange { op: AdminOp::Halt { halt, for_secs: None }, by, reason };
+    store(cluster).apply_change(group, &change).await.unwrap();
 }
 
-async fn halted(cluster: &Cluster) -> Vec<String> {
-    let locks = store(cluster).locks().await.unwrap().into_iter();
+async fn list_halts(cluster: &Cluster) -> Vec<String> {
+    let locks = store(cluster).view_all_groups().await.unwrap().into_iter();
     locks
         .filter_map(|(group, view)| Some(format!("{group}: {}", view.slots.halt?.reason)))
         .collect()
 }
 
 async fn holders(cluster: &Cluster) -> Vec<String> {
-    let locks = store(cluster).locks().await.unwrap();
+    let locks = store(cluster).view_all_groups().await.unwrap();
     let held = locks.iter().flat_map(|(group, view)| {
         view.slots.holders.iter().map(move |holder| format!("{group}: {}", holder.node))
     });
@@ -70,33 +71,33 @@ async fn holders(cluster: &Cluster) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_scripts_halt_and_resume_leave_a_failure_in_any_group() {
+async fn a_scripted_halt_and_resume_keep_a_failure_halt_in_another_group() {
     let cluster = Cluster::start(1).await;
-    let member = Member::join(&cluster).await;
+    let node = Node::join(&cluster).await;
     for halt in ["halt --reason deploy", "halt --reason deploy --group db --for 1h"] {
         for failure_first in [true, false] {
             if failure_first {
-                fail_update(&cluster, "rack", "web-2", "nginx is down").await;
+                halt_for_failed_update(&cluster, "rack", "web-2", "nginx is down").await;
             }
-            member.ok(halt).await;
+            node.run_ok(halt).await;
             if !failure_first {
-                fail_update(&cluster, "rack", "web-2", "nginx is down").await;
+                halt_for_failed_update(&cluster, "rack", "web-2", "nginx is down").await;
             }
-            let status = member.ok("status").await;
+            let status = node.run_ok("status").await;
             assert!(
                 status.contains(": deploy\n") && status.contains(": nginx is down\n"),
                 "{status}"
             );
-            let text = member.ok("resume").await;
-            assert_eq!(halted(&cluster).await, ["rack: nginx is down"], "{halt}: {text}");
+            let text = node.run_ok("resume").await;
+            assert_eq!(list_halts(&cluster).await, ["rack: nginx is down"], "{halt}: {text}");
             assert!(text.starts_with("group db: lifted the halt by an admin on "), "{text}");
             assert!(
                 text.contains("group rack is still halted by web-2: nginx is down\n"),
                 "{text}"
             );
-            let text = member.ok("resume").await;
+            let text = node.run_ok("resume").await;
             assert_eq!(text, "group rack: lifted the halt by web-2: nginx is down\n");
-            assert_eq!(halted(&cluster).await, [""; 0]);
+            assert_eq!(list_halts(&cluster).await, [""; 0]);
         }
     }
 }
@@ -104,47 +105,49 @@ async fn a_scripts_halt_and_resume_leave_a_failure_in_any_group() {
 #[tokio::test]
 async fn lock_and_unlock_find_a_machine_by_its_name_in_any_group() {
     let cluster = Cluster::start(1).await;
-    let member = Member::join(&cluster).await;
+    let node = Node::join(&cluster).await;
     let id = "0123456789abcdef0123456789abcdef";
     let mut web = record("web-2", "steady");
-    web.report = Some(Report { groups: vec!["web".to_owned()], ..Report::default() }.into());
-    let _web = lives(&cluster, id, &web).await;
-    for word in ["web-2", id] {
-        member.ok(&format!("lock {word}")).await;
+    web.report =
+        Some(NodeReport { groups: vec!["web".to_owned()], ..NodeReport::default() }.into());
+    let _web = publish_live_node(&cluster, id, &web).await;
+    for target in ["web-2", id] {
+        node.run_ok(&format!("lock {target}")).await;
         assert_eq!(holders(&cluster).await, [format!("web: {id}")]);
-        let text = member.ok(&format!("unlock {word} --group db")).await;
+        let text = node.run_ok(&format!("unlock {target} --group db")).await;
         assert!(text.contains("held no slot in db; it still holds one in web"), "{text}");
-        assert_eq!(member.ok(&format!("unlock {word}")).await, "");
+        assert_eq!(node.run_ok(&format!("unlock {target}")).await, "");
         assert_eq!(holders(&cluster).await, [""; 0]);
     }
-    assert_eq!(member.ok("unlock web-2").await, format!("{id} held no slot\n"));
-    member.ok("lock web-2 --group rack").await;
-    assert!(member.ok("lock backup-job").await.contains("no known machine is called backup-job"));
+    assert_eq!(node.run_ok("unlock web-2").await, format!("{id} held no slot\n"));
+    node.run_ok("lock web-2 --group rack").await;
+    assert!(node.run_ok("lock backup-job").await.contains("no known machine is called backup-job"));
     assert_eq!(holders(&cluster).await, ["db: backup-job".to_owned(), format!("rack: {id}")]);
-    member.ok("unlock backup-job").await;
-    assert_eq!(member.run("unlock backup-job").await.0, 1);
+    node.run_ok("unlock backup-job").await;
+    assert_eq!(node.run("unlock backup-job").await.0, 1);
 }
 
 #[tokio::test]
-async fn text_from_the_store_neither_steers_the_terminal_nor_starts_a_line() {
+async fn text_from_the_store_cannot_inject_control_characters_or_lines() {
     const TEXT: &str = "odd\x1b[2J\u{9b}2J\u{202e}\r\nFORGED";
     let cluster = Cluster::start(1).await;
-    let member = Member::join(&cluster).await;
+    let node = Node::join(&cluster).await;
     let mut claim = holder(TEXT, TEXT, "n");
     claim.reason = TEXT.to_owned();
-    let _agent = lives(&cluster, TEXT, &record(TEXT, TEXT)).await;
+    let _agent = publish_live_node(&cluster, TEXT, &record(TEXT, TEXT)).await;
     let groups = ["db".to_owned()];
     store(&cluster).acquire(&groups, &claim, |_| {}).await.unwrap();
     let mut waiter = holder("waiter", TEXT, "n");
     waiter.reason = TEXT.to_owned();
     store(&cluster).poll("db", &waiter, std::time::Duration::from_secs(600)).await.unwrap();
-    fail_update(&cluster, "db", TEXT, TEXT).await;
+    halt_for_failed_update(&cluster, "db", TEXT, TEXT).await;
     let check = |command: &str, text: &str| {
         assert!(text.contains("odd"), "{command}: {text}");
-        let steers = |letter: char| letter != '\n' && (letter.is_control() || letter == '\u{202e}');
-        assert!(!text.contains(steers) && !text.contains("\nFORGED"), "{command}: {text:?}");
+        let is_unsafe =
+            |letter: char| letter != '\n' && (letter.is_control() || letter == '\u{202e}');
+        assert!(!text.contains(is_unsafe) && !text.contains("\nFORGED"), "{command}: {text:?}");
     };
-    let there = format!(" --group db --endpoint {}", cluster.endpoints()[0]);
+    let endpoint_args = format!(" --group db --endpoint {}", cluster.endpoints()[0]);
     for command in [
         "status",
         "status --format locksmith",
@@ -160,14 +163,14 @@ async fn text_from_the_store_neither_steers_the_terminal_nor_starts_a_line() {
         "halt --reason deploy",
         "resume",
     ] {
-        check(command, &member.run(command).await.1);
+        check(command, &node.run(command).await.1);
         check(
             command,
-            &rebootctl(&format!("{command}{there}").split(' ').collect::<Vec<_>>()).await.1,
+            &rebootctl(&format!("{command}{endpoint_args}").split(' ').collect::<Vec<_>>()).await.1,
         );
     }
-    fail_update(&cluster, "db", TEXT, TEXT).await;
-    for command in ["explain", "status --brief", &format!("doctor{there}")] {
-        check(command, &member.run(command).await.1);
+    halt_for_failed_update(&cluster, "db", TEXT, TEXT).await;
+    for command in ["explain", "status --brief", &format!("doctor{endpoint_args}")] {
+        check(command, &node.run(command).await.1);
     }
 }

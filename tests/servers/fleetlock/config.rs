@@ -2,45 +2,49 @@
 
 use std::{path::Path, time::Duration};
 
-use lockkeeper_config::hub::{self, Hub, Store};
+use lockkeeper_config::hub::{self, HubSettings, HubStoreKind};
 
-fn load(text: &str) -> Result<Hub, Vec<String>> {
+fn load(text: &str) -> Result<HubSettings, Vec<String>> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hub.toml");
     std::fs::write(&path, text).unwrap();
     hub::load(&path).map_err(|errors| {
-        let place = format!("{}:", path.display());
-        errors.to_string().lines().map(|l| l.strip_prefix(&place).unwrap().to_owned()).collect()
+        let path_prefix = format!("{}:", path.display());
+        errors
+            .to_string()
+            .lines()
+            .map(|l| l.strip_prefix(&path_prefix).unwrap().to_owned())
+            .collect()
     })
 }
 
-fn shipped() -> String {
+fn shipped_config() -> String {
     let path =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("units/hub/usr/share/lockkeeper-hub/hub.toml");
     std::fs::read_to_string(path).unwrap()
 }
 
 #[test]
-fn without_a_file_or_with_the_shipped_one_the_built_in_values_count() {
-    assert_eq!(hub::load(Path::new("/nowhere/hub.toml")).unwrap(), Hub::default());
-    assert_eq!(load(&shipped()).unwrap(), Hub::default());
-    assert!(Hub::default().listen.ip().is_loopback());
+fn a_missing_file_and_the_shipped_file_yield_the_defaults() {
+    assert_eq!(hub::load(Path::new("/nowhere/hub.toml")).unwrap(), HubSettings::default());
+    assert_eq!(load(&shipped_config()).unwrap(), HubSettings::default());
+    assert!(HubSettings::default().listen.ip().is_loopback());
     // Zincati polls every 300 s, plus up to 10% jitter.
-    assert!(Hub::default().ticket_ttl >= Duration::from_secs(2 * 330));
+    assert!(HubSettings::default().ticket_ttl >= Duration::from_secs(2 * 330));
 }
 
 #[test]
-fn every_commented_line_of_the_shipped_file_is_a_good_one() {
-    let bare = |line: &str| {
+fn every_commented_out_setting_in_the_shipped_file_is_valid() {
+    let uncomment = |line: &str| {
         let rest = line.strip_prefix('#')?;
         let key = rest.starts_with('[') || rest.starts_with(|c: char| c.is_ascii_lowercase());
         key.then(|| rest.to_owned())
     };
-    let text: Vec<String> = shipped().lines().filter_map(bare).collect();
+    let text: Vec<String> = shipped_config().lines().filter_map(uncomment).collect();
     let text = text.join("\n").replace("store = \"etcd\"", "store = \"embedded\"");
     let hub = load(&text).unwrap();
-    let built_in = Hub::default();
-    assert_eq!(hub.store, Store::Embedded);
+    let built_in = HubSettings::default();
+    assert_eq!(hub.store, HubStoreKind::Embedded);
     assert_eq!((&hub.notify, hub.expected), (&built_in.notify, built_in.expected));
     assert_eq!(hub.groups, [("default".to_owned(), 1)].into());
     assert!(hub.token_file.is_some() && hub.tls.unwrap().client_ca_file.is_some());
@@ -54,7 +58,7 @@ fn every_commented_line_of_the_shipped_file_is_a_good_one() {
 }
 
 #[test]
-fn the_manual_has_every_key() {
+fn the_manual_documents_every_key() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/fleet-lock.md");
     let manual = std::fs::read_to_string(path).unwrap();
     for key in hub::KEYS {
@@ -63,7 +67,7 @@ fn the_manual_has_every_key() {
 }
 
 #[test]
-fn mistakes_are_told_with_their_place_and_what_to_do() {
+fn errors_give_their_location_and_a_fix() {
     let table = [
         (
             "view.listen = \"[::]:1\"",
@@ -101,15 +105,15 @@ fn mistakes_are_told_with_their_place_and_what_to_do() {
             "3:7: groups.web: is not 1 or more; write web = 2",
         ),
     ];
-    for (text, told) in table {
+    for (text, expected) in table {
         let found = load(text).unwrap_err();
         if text.contains("[groups]\nweb = 2") {
-            assert!(found[0].ends_with(told.split_once(": ").unwrap().1), "{found:?}");
+            assert!(found[0].ends_with(expected.split_once(": ").unwrap().1), "{found:?}");
         } else {
-            assert_eq!(found[0], told, "{text}");
+            assert_eq!(found[0], expected, "{text}");
         }
     }
-    let lonely = load("[tls]\nclient_ca_file = \"/ca\"").unwrap_err();
-    assert_eq!(lonely, ["2:18: tls.client_ca_file: needs tls.cert_file beside it"]);
+    let without_cert = load("[tls]\nclient_ca_file = \"/ca\"").unwrap_err();
+    assert_eq!(without_cert, ["2:18: tls.client_ca_file: needs tls.cert_file beside it"]);
     assert_eq!(load("[tls]\ncert_file = \"/c\"").unwrap_err().len(), 1);
 }

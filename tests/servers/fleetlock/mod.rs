@@ -4,12 +4,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod clones;
+mod concurrency;
 mod config;
 mod halt;
+mod other_servers;
 mod program;
 mod protocol;
 mod secrets;
-mod servers;
-mod storm;
 mod view;
 mod wire;

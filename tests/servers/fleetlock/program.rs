@@ -10,37 +10,39 @@ use std::{
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use support::wait::eventually;
 
-use super::wire::{HEADER, ask, body, connect, host, lock, once, request, unlock};
+use super::wire::{
+    PROTOCOL_HEADER, body, connect, host, lock, request, send_once, send_request, unlock,
+};
 
-pub const PROGRAM: &str = env!("CARGO_BIN_EXE_lockkeeper-hub");
+pub const HUB_BINARY: &str = env!("CARGO_BIN_EXE_lockkeeper-hub");
 
 /// A `lockkeeper-hub` process, the URL of its lock and the URL of its fleet page. The process is
 /// killed on drop.
-pub struct Running(Child, pub String, pub String);
+pub struct RunningHub(Child, pub String, pub String);
 
-impl Drop for Running {
+impl Drop for RunningHub {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-impl Running {
+impl RunningHub {
     pub fn reload(&self) {
         kill_process(Pid::from_child(&self.0), Signal::HUP).unwrap();
     }
 }
 
-pub fn start(config: &Path) -> Running {
-    try_start(config).unwrap()
+pub fn start_hub(config: &Path) -> RunningHub {
+    try_start_hub(config).unwrap()
 }
 
 /// Starts the hub. Returns its log as the error if it exits instead of serving.
-fn try_start(config: &Path) -> Result<Running, String> {
+fn try_start_hub(config: &Path) -> Result<RunningHub, String> {
     // Ignore SIGXFSZ, so that exceeding the file size limit fails the write instead of killing the
     // hub.
     let mut child = Command::new("/bin/sh")
-        .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\"", PROGRAM])
+        .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\"", HUB_BINARY])
         .arg("--config")
         .arg(config)
         .env_clear()
@@ -57,15 +59,15 @@ fn try_start(config: &Path) -> Result<Running, String> {
     });
     // Keep draining stderr, or the hub would block on a full pipe.
     std::thread::spawn(move || lines.for_each(drop));
-    let hub = Running(child, url.unwrap_or_default(), page);
+    let hub = RunningHub(child, url.unwrap_or_default(), page);
     if hub.1.is_empty() { Err(log) } else { Ok(hub) }
 }
 
-pub fn config(dir: &Path, more: &str) -> std::path::PathBuf {
+pub fn write_config(dir: &Path, extra_settings: &str) -> std::path::PathBuf {
     let path = dir.join("hub.toml");
     let database = dir.join("slots.redb");
     let text = format!(
-        "listen = \"127.0.0.1:0\"\nstore = \"embedded\"\n{more}\n[embedded]\npath = \"{}\"\n",
+        "listen = \"127.0.0.1:0\"\nstore = \"embedded\"\n{extra_settings}\n[embedded]\npath = \"{}\"\n",
         database.display()
     );
     std::fs::write(&path, text).unwrap();
@@ -73,20 +75,20 @@ pub fn config(dir: &Path, more: &str) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn it_serves_ends_when_told_to_and_remembers() {
+async fn the_hub_stops_on_sigterm_and_keeps_its_state_across_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let config = config(dir.path(), "[groups]\nweb = 2");
-    let mut hub = start(&config);
+    let config = write_config(dir.path(), "[groups]\nweb = 2");
+    let mut hub = start_hub(&config);
     assert_eq!(lock(&hub.1, "a", "web").await.status, 200);
     assert_eq!(lock(&hub.1, "b", "web").await.status, 200);
     assert_eq!(lock(&hub.1, "c", "web").await.status, 423);
-    let mut kept = connect(&hub.1).await;
-    let again = request("POST", "/v1/pre-reboot", HEADER, &body("a", "web"));
-    assert_eq!(ask(&mut kept, &again).await.status, 200);
+    let mut connection = connect(&hub.1).await;
+    let again = request("POST", "/v1/pre-reboot", PROTOCOL_HEADER, &body("a", "web"));
+    assert_eq!(send_request(&mut connection, &again).await.status, 200);
     kill_process(Pid::from_child(&hub.0), Signal::TERM).unwrap();
     assert!(hub.0.wait().unwrap().success(), "an idle connection does not block shutdown");
     assert!(tokio::net::TcpStream::connect(host(&hub.1)).await.is_err());
-    let hub = start(&config);
+    let hub = start_hub(&config);
     assert_eq!(lock(&hub.1, "a", "web").await.status, 200, "a still holds its slot");
     assert_eq!(
         lock(&hub.1, "d", "web").await.problem().1,
@@ -98,24 +100,24 @@ async fn it_serves_ends_when_told_to_and_remembers() {
 }
 
 /// Simulates a full disk by setting the hub's file size limit to zero, or lifts the limit again.
-fn may_write(hub: &Running, room: bool) {
+fn set_disk_space(hub: &RunningHub, available: bool) {
     let pid = Pid::from_child(&hub.0);
     let maximum = getrlimit(Resource::Fsize).maximum;
-    let current = if room { maximum } else { Some(0) };
+    let current = if available { maximum } else { Some(0) };
     prlimit(Some(pid), Resource::Fsize, Rlimit { current, maximum }).unwrap();
 }
 
 #[tokio::test]
-async fn a_disk_that_was_full_is_told_and_the_hub_goes_on_when_there_is_room() {
+async fn a_full_disk_is_reported_and_the_hub_recovers_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
-    let hub = start(&config(dir.path(), ""));
-    let health = async || once(&hub.1, &request("GET", "/healthz", "", "")).await.status;
+    let hub = start_hub(&write_config(dir.path(), ""));
+    let health = async || send_once(&hub.1, &request("GET", "/healthz", "", "")).await.status;
     assert_eq!(lock(&hub.1, "a", "g").await.status, 200);
-    may_write(&hub, false);
+    set_disk_space(&hub, false);
     assert_eq!(unlock(&hub.1, "a", "g").await.kind(), "store_unreachable");
     assert_eq!(lock(&hub.1, "b", "g").await.status, 503);
     assert_eq!(health().await, 503, "the health endpoint reports the failure");
-    may_write(&hub, true);
+    set_disk_space(&hub, true);
     assert_eq!(health().await, 200);
     assert_eq!(lock(&hub.1, "b", "g").await.status, 423, "a still holds its slot");
     assert_eq!(unlock(&hub.1, "a", "g").await.status, 200);
@@ -123,32 +125,32 @@ async fn a_disk_that_was_full_is_told_and_the_hub_goes_on_when_there_is_room() {
 }
 
 #[tokio::test]
-async fn a_damaged_store_is_named_with_what_to_do() {
+async fn a_corrupt_store_is_reported_with_recovery_advice() {
     let dir = tempfile::tempdir().unwrap();
-    let config = config(dir.path(), "");
-    let mut hub = start(&config);
+    let config = write_config(dir.path(), "");
+    let mut hub = start_hub(&config);
     assert_eq!(lock(&hub.1, "a", "g").await.status, 200);
     kill_process(Pid::from_child(&hub.0), Signal::TERM).unwrap();
     assert!(hub.0.wait().unwrap().success());
     let file = dir.path().join("slots.redb");
-    let whole = std::fs::read(&file).unwrap();
-    let mut zeroed = whole.clone();
+    let intact = std::fs::read(&file).unwrap();
+    let mut zeroed = intact.clone();
     zeroed[4096..].fill(0);
-    for damaged in [&whole[..40_000], &zeroed, b"not a database"] {
+    for damaged in [&intact[..40_000], &zeroed, b"not a database"] {
         std::fs::write(&file, damaged).unwrap();
-        let output = Command::new(PROGRAM).arg("--config").arg(&config).env_clear().output();
+        let output = Command::new(HUB_BINARY).arg("--config").arg(&config).env_clear().output();
         let output = output.unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success());
         let sentence = format!("cannot open {}: it is damaged. Put back a copy", file.display());
-        assert!(said.contains(&sentence), "{said}");
+        assert!(stderr.contains(&sentence), "{stderr}");
         assert!(std::fs::read(&file).unwrap() == damaged, "the file was changed");
     }
 }
 
 /// Rewrites the store's last commit as a one-phase commit, as version 0.1 does. Returns the file's
 /// contents as a crash would leave them.
-fn crashed_in_version_0_1(file: &Path) -> Vec<u8> {
+fn simulate_version_0_1_crash(file: &Path) -> Vec<u8> {
     use redb::ReadableTable as _;
     let groups = redb::TableDefinition::<&str, &[u8]>::new("groups");
     let database = redb::Database::open(file).unwrap();
@@ -163,38 +165,39 @@ fn crashed_in_version_0_1(file: &Path) -> Vec<u8> {
 }
 
 /// Starts the hub, or returns `None` after asserting that the hub reported a corrupt store.
-fn starts(config: &Path) -> Option<Running> {
-    try_start(config)
+fn start_unless_corrupt(config: &Path) -> Option<RunningHub> {
+    try_start_hub(config)
         .inspect_err(|log| assert!(log.contains("it is damaged. Put back a copy"), "{log}"))
         .ok()
 }
 
 #[tokio::test]
-async fn a_store_with_a_zeroed_page_is_refused_untouched_or_still_knows_its_holder() {
-    const PAGE: usize = 4096;
+async fn a_store_with_a_zeroed_page_is_rejected_unmodified_or_keeps_its_holder() {
+    const PAGE_SIZE: usize = 4096;
     let dir = tempfile::tempdir().unwrap();
-    let (config, file) = (config(dir.path(), ""), dir.path().join("slots.redb"));
-    let mut hub = start(&config);
+    let (config, file) = (write_config(dir.path(), ""), dir.path().join("slots.redb"));
+    let mut hub = start_hub(&config);
     assert_eq!(lock(&hub.1, "a", "g").await.status, 200);
     let crashed = std::fs::read(&file).unwrap();
     kill_process(Pid::from_child(&hub.0), Signal::TERM).unwrap();
     assert!(hub.0.wait().unwrap().success());
     let stopped = std::fs::read(&file).unwrap();
-    for (state, whole) in
-        [("crashed", crashed), ("stopped", stopped), ("0.1", crashed_in_version_0_1(&file))]
+    for (state, intact) in
+        [("crashed", crashed), ("stopped", stopped), ("0.1", simulate_version_0_1_crash(&file))]
     {
-        std::fs::write(&file, &whole).unwrap();
-        assert_eq!(lock(&start(&config).1, "b", "g").await.status, 423, "{state}");
+        std::fs::write(&file, &intact).unwrap();
+        assert_eq!(lock(&start_hub(&config).1, "b", "g").await.status, 423, "{state}");
         // Corrupt only the pages that hold the hub's tables, because most of the file is unused.
         let has = |page: &[u8], word: &[u8]| page.windows(word.len()).any(|found| found == word);
-        let of_tables = |(_, page): &(usize, &[u8])| has(page, b"groups") || has(page, b"holders");
+        let is_table_page =
+            |(_, page): &(usize, &[u8])| has(page, b"groups") || has(page, b"holders");
         let mut refused = 0;
-        for (number, _) in whole.chunks(PAGE).enumerate().filter(of_tables) {
+        for (number, _) in intact.chunks(PAGE_SIZE).enumerate().filter(is_table_page) {
             for start in [0, 64] {
-                let mut damaged = whole.clone();
-                damaged[number * PAGE + start..(number + 1) * PAGE].fill(0);
+                let mut damaged = intact.clone();
+                damaged[number * PAGE_SIZE + start..(number + 1) * PAGE_SIZE].fill(0);
                 std::fs::write(&file, &damaged).unwrap();
-                if let Some(hub) = starts(&config) {
+                if let Some(hub) = start_unless_corrupt(&config) {
                     assert_eq!(lock(&hub.1, "b", "g").await.status, 423, "{state}, page {number}");
                 } else {
                     assert!(
@@ -210,29 +213,34 @@ async fn a_store_with_a_zeroed_page_is_refused_untouched_or_still_knows_its_hold
 }
 
 #[tokio::test]
-async fn a_group_that_the_configuration_names_no_longer_has_one_slot() {
+async fn a_group_removed_from_the_configuration_reverts_to_one_slot() {
     let dir = tempfile::tempdir().unwrap();
-    let hub = start(&config(dir.path(), "[groups]\nweb = 2"));
+    let hub = start_hub(&write_config(dir.path(), "[groups]\nweb = 2"));
     assert_eq!(lock(&hub.1, "a", "web").await.status, 200);
     drop(hub);
-    let hub = start(&config(dir.path(), ""));
+    let hub = start_hub(&write_config(dir.path(), ""));
     assert_eq!(lock(&hub.1, "b", "web").await.status, 423);
 }
 
 #[tokio::test]
-async fn a_reload_takes_new_tokens_and_keeps_the_old_ones_when_the_file_is_bad() {
+async fn a_reload_applies_new_tokens_and_keeps_the_old_ones_if_the_file_is_invalid() {
     let dir = tempfile::tempdir().unwrap();
     let tokens = dir.path().join("tokens");
     std::fs::write(&tokens, "the-first-token-1\n").unwrap();
-    let config = config(dir.path(), &format!("[auth]\ntoken_file = \"{}\"", tokens.display()));
-    let hub = start(&config);
-    let with = |token: &str| {
-        let head = format!("{HEADER}Authorization: Bearer {token}\r\n");
+    let config =
+        write_config(dir.path(), &format!("[auth]\ntoken_file = \"{}\"", tokens.display()));
+    let hub = start_hub(&config);
+    let request_with_token = |token: &str| {
+        let head = format!("{PROTOCOL_HEADER}Authorization: Bearer {token}\r\n");
         request("POST", "/v1/steady-state", &head, &body("a", "g"))
     };
-    let admits = async |token: &str| once(&hub.1, &with(token)).await.status == 200;
-    let mut kept = connect(&hub.1).await;
-    assert_eq!(ask(&mut kept, &with("the-first-token-1")).await.status, 200);
+    let admits =
+        async |token: &str| send_once(&hub.1, &request_with_token(token)).await.status == 200;
+    let mut connection = connect(&hub.1).await;
+    assert_eq!(
+        send_request(&mut connection, &request_with_token("the-first-token-1")).await.status,
+        200
+    );
     assert!(admits("the-first-token-1").await);
     std::fs::write(&tokens, "short\n").unwrap();
     hub.reload();
@@ -245,35 +253,39 @@ async fn a_reload_takes_new_tokens_and_keeps_the_old_ones_when_the_file_is_bad()
     .await;
     assert!(!admits("the-first-token-1").await);
     assert_eq!(
-        ask(&mut kept, &with("the-second-token-2")).await.status,
+        send_request(&mut connection, &request_with_token("the-second-token-2")).await.status,
         200,
         "on an open connection"
     );
     assert_eq!(
-        ask(&mut kept, &with("the-first-token-1")).await.status,
+        send_request(&mut connection, &request_with_token("the-first-token-1")).await.status,
         401,
         "on an open connection"
     );
 }
 
 #[test]
-fn a_configuration_can_be_tried_and_a_bad_one_ends_with_3() {
+fn check_config_validates_and_an_invalid_configuration_exits_with_3() {
     let dir = tempfile::tempdir().unwrap();
-    let try_it = |config: &Path, also: &[&str]| {
-        let output =
-            Command::new(PROGRAM).arg("--config").arg(config).args(also).env_clear().output();
+    let run_hub = |config: &Path, extra_args: &[&str]| {
+        let output = Command::new(HUB_BINARY)
+            .arg("--config")
+            .arg(config)
+            .args(extra_args)
+            .env_clear()
+            .output();
         let output = output.unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    let good = config(dir.path(), "");
-    assert_eq!(try_it(&good, &["--check-config"]).0, Some(0));
+    let good = write_config(dir.path(), "");
+    assert_eq!(run_hub(&good, &["--check-config"]).0, Some(0));
     let bad = dir.path().join("bad.toml");
     std::fs::write(&bad, "listen = 1\nmore = 2\n").unwrap();
-    for also in [&["--check-config"][..], &[]] {
-        let (code, said) = try_it(&bad, also);
-        assert_eq!((code, said.lines().count()), (Some(3), 2), "{said}");
+    for extra_args in [&["--check-config"][..], &[]] {
+        let (code, stderr) = run_hub(&bad, extra_args);
+        assert_eq!((code, stderr.lines().count()), (Some(3), 2), "{stderr}");
     }
-    let lost = config(dir.path(), "[auth]\ntoken_file = \"/nowhere/token\"");
-    let (code, said) = try_it(&lost, &["--check-config"]);
-    assert!(code == Some(1) && said.contains("cannot read /nowhere/token"), "{said}");
+    let missing_token_file = write_config(dir.path(), "[auth]\ntoken_file = \"/nowhere/token\"");
+    let (code, stderr) = run_hub(&missing_token_file, &["--check-config"]);
+    assert!(code == Some(1) && stderr.contains("cannot read /nowhere/token"), "{stderr}");
 }

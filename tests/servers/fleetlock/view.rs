@@ -8,14 +8,14 @@ use std::{
     process::{Command, Stdio},
 };
 
-use lockkeeper_core::fleet::{metrics, record::Report};
+use lockkeeper_core::fleet::{metrics, record::NodeReport};
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
-    fleetlock::{FleetLockStore, Server},
+    fleetlock::{FleetLockServer, FleetLockStore},
 };
 use serde_json::Value;
 use support::{
-    hub::{client, reach},
+    hub::{client, client_settings},
     wait::{eventually, within},
 };
 use tokio::{
@@ -24,29 +24,29 @@ use tokio::{
 };
 
 use super::{
-    program::{PROGRAM, Running, config, start},
-    wire::{Answer, HEADER, body, lock, once, request, unlock},
+    program::{HUB_BINARY, RunningHub, start_hub, write_config},
+    wire::{HttpResponse, PROTOCOL_HEADER, body, lock, request, send_once, unlock},
 };
 
-const VIEW: &str = "view.listen = \"127.0.0.1:0\"\n";
-const ODD: &str = "<b x='\"\\'>\n&../é";
+const VIEW_CONFIG: &str = "view.listen = \"127.0.0.1:0\"\n";
+const HOSTILE_TEXT: &str = "<b x='\"\\'>\n&../é";
 
 /// Writes `text` to a file, and returns the configuration line that sets `key` to that file's path.
-fn file(dir: &Path, key: &str, text: &str) -> String {
+fn write_setting_file(dir: &Path, key: &str, text: &str) -> String {
     fs::write(dir.join(key), text).unwrap();
     format!("{key} = \"{}\"\n", dir.join(key).display())
 }
 
-async fn get(hub: &Running, path: &str) -> Answer {
-    once(&hub.2, &request("GET", path, "", "")).await
+async fn get(hub: &RunningHub, path: &str) -> HttpResponse {
+    send_once(&hub.2, &request("GET", path, "", "")).await
 }
 
 fn record(name: &str) -> NodeRecord {
-    let report = Report {
+    let report = NodeReport {
         verdict: name.into(),
         reboot: vec![name.into()],
         groups: vec!["web".into()],
-        ..Report::default()
+        ..NodeReport::default()
     };
     NodeRecord {
         name: name.into(),
@@ -72,21 +72,21 @@ fn the_shipped_alerts_fire_when_they_should() {
 }
 
 #[tokio::test]
-async fn a_viewers_token_can_change_nothing() {
+async fn a_viewer_token_is_read_only() {
     let dir = tempfile::tempdir().unwrap();
-    let tokens = file(dir.path(), "auth.token_file", "token-of-the-lock")
-        + &file(dir.path(), "view.token_file", "token-of-a-viewer");
-    let config = config(dir.path(), &(tokens + VIEW));
-    let hub = start(&config);
-    let agent = SlotStore::FleetLock(FleetLockStore::new(&Server {
+    let tokens = write_setting_file(dir.path(), "auth.token_file", "token-of-the-lock")
+        + &write_setting_file(dir.path(), "view.token_file", "token-of-a-viewer");
+    let config = write_config(dir.path(), &(tokens + VIEW_CONFIG));
+    let hub = start_hub(&config);
+    let agent = SlotStore::FleetLock(FleetLockStore::new(&FleetLockServer {
         token_file: Some(dir.path().join("auth.token_file")),
-        ..reach(&hub.1)
+        ..client_settings(&hub.1)
     }));
-    let status = async |url: &str, method: &str, path: &str, who: &str| {
-        let head = format!("{HEADER}Authorization: {who}\r\n");
-        once(url, &request(method, path, &head, &body("a", "web"))).await.status
+    let status = async |url: &str, method: &str, path: &str, authorization: &str| {
+        let head = format!("{PROTOCOL_HEADER}Authorization: {authorization}\r\n");
+        send_once(url, &request(method, path, &head, &body("a", "web"))).await.status
     };
-    agent.publish("a", &record("web-1")).await.unwrap();
+    agent.publish_record("a", &record("web-1")).await.unwrap();
     assert_eq!(status(&hub.1, "POST", "/v1/pre-reboot", "Bearer token-of-the-lock").await, 200);
     let before = agent.fleet().await.unwrap();
     assert_eq!((before.machines.len(), before.holders().len()), (1, 1));
@@ -106,9 +106,9 @@ async fn a_viewers_token_can_change_nothing() {
     }
     assert_eq!(agent.fleet().await.unwrap(), before);
 
-    file(dir.path(), "view.token_file", "token-of-the-lock");
+    write_setting_file(dir.path(), "view.token_file", "token-of-the-lock");
     let output =
-        Command::new(PROGRAM).args(["--check-config", "--config"]).arg(config).output().unwrap();
+        Command::new(HUB_BINARY).args(["--check-config", "--config"]).arg(config).output().unwrap();
     assert!(
         !output.status.success()
             && String::from_utf8_lossy(&output.stderr).contains("shares a token")
@@ -116,28 +116,30 @@ async fn a_viewers_token_can_change_nothing() {
 }
 
 #[tokio::test]
-async fn records_outlive_the_hub_and_stay_text_on_the_page_and_in_the_metrics() {
+async fn records_survive_a_restart_and_are_escaped_in_the_page_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
-    let config = config(dir.path(), VIEW);
-    let hub = start(&config);
+    let config = write_config(dir.path(), VIEW_CONFIG);
+    let hub = start_hub(&config);
     let agent = client(&hub.1);
-    agent.publish(ODD, &record(ODD)).await.unwrap();
+    agent.publish_record(HOSTILE_TEXT, &record(HOSTILE_TEXT)).await.unwrap();
     for n in 1..=201 {
-        agent.publish(&n.to_string(), &record(&format!("web-{n}"))).await.unwrap();
+        agent.publish_record(&n.to_string(), &record(&format!("web-{n}"))).await.unwrap();
     }
-    agent.say_goodbye("201").await.unwrap();
-    lock(&hub.1, ODD, "web").await;
+    agent.deregister_node("201").await.unwrap();
+    lock(&hub.1, HOSTILE_TEXT, "web").await;
     assert!(
         agent.fleet().await.unwrap_err().to_string().contains("auth.token_file"),
         "a hub without authentication does not expose records"
     );
     drop(hub);
 
-    let hub = start(&config);
-    let odd: String = url::form_urlencoded::byte_serialize(ODD.as_bytes()).collect();
-    for path in
-        ["/", &format!("/machine?id={odd}"), &format!("/?q={odd}&group={odd}&verdict={odd}")]
-    {
+    let hub = start_hub(&config);
+    let encoded: String = url::form_urlencoded::byte_serialize(HOSTILE_TEXT.as_bytes()).collect();
+    for path in [
+        "/",
+        &format!("/machine?id={encoded}"),
+        &format!("/?q={encoded}&group={encoded}&verdict={encoded}"),
+    ] {
         let page = get(&hub, path).await.body;
         assert!(page.contains("&#60;b x=&#39;&#34;") && !page.contains("<b x"), "{page}");
     }
@@ -151,7 +153,9 @@ async fn records_outlive_the_hub_and_stay_text_on_the_page_and_in_the_metrics() 
     {
         assert_eq!(get(&hub, path).await.status, status, "{path}");
     }
-    for text in [get(&hub, "/metrics").await.body, metrics::of_machine(&record(ODD))] {
+    for text in
+        [get(&hub, "/metrics").await.body, metrics::render_machine_metrics(&record(HOSTILE_TEXT))]
+    {
         assert!(text.contains("<b x"), "{text}");
         fs::write(dir.path().join("metrics"), text).unwrap();
         promtool(&["check", "metrics"], File::open(dir.path().join("metrics")).unwrap());
@@ -163,7 +167,10 @@ async fn receive(listener: &TcpListener, status: u16) -> (String, String) {
     let (mut stream, _) = within("a request", listener.accept()).await.unwrap();
     let mut bytes = Vec::new();
     loop {
-        assert_ne!(within("the rest of the request", stream.read_buf(&mut bytes)).await.unwrap(), 0);
+        assert_ne!(
+            within("the rest of the request", stream.read_buf(&mut bytes)).await.unwrap(),
+            0
+        );
         let text = String::from_utf8_lossy(&bytes);
         if let Some((head, body)) = text.split_once("\r\n\r\n")
             && (head.starts_with("GET")
@@ -186,15 +193,19 @@ async fn a_client_without_an_agent_is_reported_once_despite_a_failure_and_restar
         TcpListener::bind("127.0.0.1:0").await.unwrap(),
     );
     let url = |key, listener: &TcpListener| {
-        file(dir.path(), key, &format!("http://{}/secret\n", listener.local_addr().unwrap()))
+        write_setting_file(
+            dir.path(),
+            key,
+            &format!("http://{}/secret\n", listener.local_addr().unwrap()),
+        )
     };
     let settings = format!(
-        "{VIEW}expected = \"1s\"\nnotify.digest = \"off\"\nnotify.webhook_format = \"ntfy\"\n{}{}",
+        "{VIEW_CONFIG}expected = \"1s\"\nnotify.digest = \"off\"\nnotify.webhook_format = \"ntfy\"\n{}{}",
         url("notify.webhook_url_file", &hook),
         url("notify.ping_url_file", &ping)
     );
-    let config = config(dir.path(), &settings);
-    let hub = start(&config);
+    let config = write_config(dir.path(), &settings);
+    let hub = start_hub(&config);
     assert_eq!(receive(&ping, 200).await.0, "GET /secret HTTP/1.1");
     lock(&hub.1, "coreos", "web").await;
     let refused = receive(&hook, 500).await;
@@ -221,11 +232,11 @@ async fn a_client_without_an_agent_is_reported_once_despite_a_failure_and_restar
     );
 
     drop(hub);
-    let hub = start(&config);
+    let hub = start_hub(&config);
     assert_eq!(receive(&hook, 200).await, refused);
     receive(&ping, 200).await;
     drop(hub);
-    let hub = start(&config);
+    let hub = start_hub(&config);
     receive(&ping, 200).await;
     unlock(&hub.1, "coreos", "web").await;
     assert!(receive(&hook, 200).await.1.contains("No longer overdue: coreos"));

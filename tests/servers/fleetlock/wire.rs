@@ -6,13 +6,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub head: String,
     pub body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.head
             .lines()
@@ -57,44 +57,55 @@ pub fn request(method: &str, path: &str, extra: &str, body: &str) -> String {
     )
 }
 
-pub const HEADER: &str = "fleet-lock-protocol: true\r\n";
+pub const PROTOCOL_HEADER: &str = "fleet-lock-protocol: true\r\n";
 
-pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Answer {
+pub async fn read_response(stream: &mut (impl AsyncRead + Unpin)) -> HttpResponse {
     let mut bytes = Vec::new();
     let head = loop {
         if let Some(end) = bytes.windows(4).position(|w| w == b"\r\n\r\n") {
             break end + 4;
         }
-        assert_ne!(within("a response", stream.read_buf(&mut bytes)).await.unwrap(), 0, "the server closed the connection");
+        assert_ne!(
+            within("a response", stream.read_buf(&mut bytes)).await.unwrap(),
+            0,
+            "the server closed the connection"
+        );
     };
     let text = String::from_utf8(bytes[..head].to_vec()).unwrap();
     let status = text.split(' ').nth(1).unwrap().parse().unwrap();
-    let mut answer = Answer { status, head: text, body: String::new() };
-    let length = answer.header("content-length").map_or(0, |l| l.parse().unwrap());
+    let mut response = HttpResponse { status, head: text, body: String::new() };
+    let length = response.header("content-length").map_or(0, |l| l.parse().unwrap());
     while bytes.len() < head + length {
-        assert_ne!(within("the body", stream.read_buf(&mut bytes)).await.unwrap(), 0, "the server closed the connection");
+        assert_ne!(
+            within("the body", stream.read_buf(&mut bytes)).await.unwrap(),
+            0,
+            "the server closed the connection"
+        );
     }
-    answer.body = String::from_utf8(bytes[head..].to_vec()).unwrap();
-    answer
+    response.body = String::from_utf8(bytes[head..].to_vec()).unwrap();
+    response
 }
 
 /// Sends a raw request on an open connection, and reads one response.
-pub async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), text: &str) -> Answer {
+pub async fn send_request(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    text: &str,
+) -> HttpResponse {
     stream.write_all(text.as_bytes()).await.unwrap();
-    read(stream).await
+    read_response(stream).await
 }
 
 /// Sends a raw request on a new connection, and reads one response.
-pub async fn once(url: &str, text: &str) -> Answer {
-    ask(&mut connect(url).await, text).await
+pub async fn send_once(url: &str, text: &str) -> HttpResponse {
+    send_request(&mut connect(url).await, text).await
 }
 
 /// Requests a slot with FleetLock's `pre-reboot` call.
-pub async fn lock(url: &str, id: &str, group: &str) -> Answer {
-    once(url, &request("POST", "/v1/pre-reboot", HEADER, &body(id, group))).await
+pub async fn lock(url: &str, id: &str, group: &str) -> HttpResponse {
+    send_once(url, &request("POST", "/v1/pre-reboot", PROTOCOL_HEADER, &body(id, group))).await
 }
 
 /// Releases a slot with FleetLock's `steady-state` call.
-pub async fn unlock(url: &str, id: &str, group: &str) -> Answer {
-    once(url, &request("POST", "/v1/steady-state", HEADER, &body(id, group))).await
+pub async fn unlock(url: &str, id: &str, group: &str) -> HttpResponse {
+    send_once(url, &request("POST", "/v1/steady-state", PROTOCOL_HEADER, &body(id, group))).await
 }

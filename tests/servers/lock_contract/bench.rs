@@ -5,43 +5,43 @@ use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::Duration}
 
 use jiff::Timestamp;
 use lockkeeper_core::lock::{
-    change::{AdminOp, Change},
-    semaphore::{Halt, Holder, SlotsView, Views},
+    change::{AdminOp, SemaphoreChange},
+    semaphore::{GroupView, GroupViews, Halt, Holder},
 };
 use lockkeeper_lock::{
-    NodeRecord, SlotStore, StoreError, Token,
-    etcd::{Access, EtcdStore},
-    fleetlock::wire::NONCE,
+    FencingToken, NodeRecord, SlotStore, StoreError,
+    etcd::{EtcdAccess, EtcdStore},
+    fleetlock::wire::FLEET_LOCK_NONCE,
     local::LocalStore,
 };
 use sha2::{Digest as _, Sha256};
 use support::{
     claims,
     etcd::Cluster,
-    hub::{self, RULES},
+    hub::{self, NO_DELAY_POLICY},
     wait::{eventually, within},
 };
 use tempfile::TempDir;
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use crate::{
-    fenced::{Asks, Fenced},
-    guarded::{Guarded, Release},
+    restricted_etcd::{EtcdRelease, RestrictedEtcd},
+    tls_etcd::{AuthOptions, TlsEtcd},
 };
 
 /// The etcd key prefix used in tests.
 pub const PREFIX: &str = "/lockkeeper/v1";
 /// How long a queue ticket survives in tests after its waiter stops renewing it.
-pub const TICKET_LEASE: Duration = Duration::from_secs(1);
+pub const TICKET_TTL: Duration = Duration::from_secs(1);
 
 /// A fresh lock store for one test.
 pub enum Bench {
     /// A single real etcd member.
     Etcd(Box<Cluster>),
     /// A single etcd member that requires a client certificate and a user.
-    Fenced(Box<Fenced>),
+    TlsEtcd(Box<TlsEtcd>),
     /// A single etcd member that restricts status and membership calls to root.
-    Guarded(Box<Guarded>),
+    RestrictedEtcd(Box<RestrictedEtcd>),
     /// A JSON file in a temporary directory.
     Local(TempDir, LocalStore),
     /// The hub's embedded database in a temporary directory.
@@ -52,18 +52,18 @@ pub enum Bench {
 
 /// A lock store together with the groups of the node that uses it.
 #[derive(Clone)]
-pub struct Lock {
+pub struct LockClient {
     pub store: SlotStore,
     pub groups: Vec<String>,
     /// Direct access to the store behind the hub, for queries and admin operations that FleetLock
     /// does not support.
-    pub beside: Option<SlotStore>,
+    pub backend: Option<SlotStore>,
 }
 
-impl Lock {
+impl LockClient {
     /// Creates a client for a node in the group `default`.
-    pub fn of(store: SlotStore) -> Self {
-        Self { store, groups: vec!["default".to_owned()], beside: None }
+    pub fn new(store: SlotStore) -> Self {
+        Self { store, groups: vec!["default".to_owned()], backend: None }
     }
 
     /// Replaces the groups that this client locks.
@@ -75,22 +75,32 @@ impl Lock {
     pub async fn acquire(
         &self,
         claim: &Holder,
-        seen: impl Fn(Result<Views, StoreError>),
-    ) -> Result<Token, StoreError> {
-        self.store.acquire(&self.groups, claim, seen).await
+        on_update: impl Fn(Result<GroupViews, StoreError>),
+    ) -> Result<FencingToken, StoreError> {
+        self.store.acquire(&self.groups, claim, on_update).await
     }
 
-    pub async fn leave(&self, node: &str, nonce: &str) -> Result<Option<Token>, StoreError> {
-        self.store.leave(&self.groups, node, nonce).await
+    pub async fn leave_queues(
+        &self,
+        node: &str,
+        nonce: &str,
+    ) -> Result<Option<FencingToken>, StoreError> {
+        self.store.leave_queues(&self.groups, node, nonce).await
     }
 
-    pub async fn held(&self, node: &str, nonce: &str) -> Result<Option<Token>, StoreError> {
-        let own = self.beside.is_some() && nonce == format!("nonce-{node}");
-        self.looker().held(&self.groups, node, if own { NONCE } else { nonce }).await
+    pub async fn held_token(
+        &self,
+        node: &str,
+        nonce: &str,
+    ) -> Result<Option<FencingToken>, StoreError> {
+        let via_hub = self.backend.is_some() && nonce == format!("nonce-{node}");
+        self.direct_store()
+            .held_token(&self.groups, node, if via_hub { FLEET_LOCK_NONCE } else { nonce })
+            .await
     }
 
-    fn looker(&self) -> &SlotStore {
-        self.beside.as_ref().unwrap_or(&self.store)
+    fn direct_store(&self) -> &SlotStore {
+        self.backend.as_ref().unwrap_or(&self.store)
     }
 
     pub async fn release(
@@ -103,36 +113,36 @@ impl Lock {
     }
 
     /// Returns the state of the client's first group.
-    pub async fn view(&self) -> Result<SlotsView, StoreError> {
-        let mut views = self.looker().view(&self.groups).await?;
+    pub async fn view(&self) -> Result<GroupView, StoreError> {
+        let mut views = self.direct_store().view(&self.groups).await?;
         Ok(views.remove(&self.groups[0]).expect("the requested group has a view"))
     }
 
     /// Applies an admin operation to the client's first group.
-    pub async fn admin(&self, op: &AdminOp) -> Result<SlotsView, StoreError> {
+    pub async fn apply_admin_op(&self, op: &AdminOp) -> Result<GroupView, StoreError> {
         let (op, by) = (op.clone(), "an admin on host-x".to_owned());
-        let change = Change { op, by, reason: "because".to_owned() };
-        self.looker().admin(&self.groups[0], &change).await
+        let change = SemaphoreChange { op, by, reason: "because".to_owned() };
+        self.direct_store().apply_change(&self.groups[0], &change).await
     }
 
     pub async fn publish(&self, node: &str, record: &NodeRecord) -> Result<(), StoreError> {
-        self.store.publish(node, record).await.map(drop)
+        self.store.publish_record(node, record).await.map(drop)
     }
 
     pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
-        self.store.nodes().await
+        self.store.node_records().await
     }
 }
 
 /// Returns a lock client for the etcd at `endpoints`, without TLS or credentials.
-pub fn etcd_store(endpoints: &[String]) -> Lock {
-    store_by(&Access::open(endpoints, Duration::from_secs(2)))
+pub fn etcd_store(endpoints: &[String]) -> LockClient {
+    etcd_store_with(&EtcdAccess::insecure(endpoints, Duration::from_secs(2)))
 }
 
 /// Returns a lock client that connects to etcd with `access`.
-pub fn store_by(access: &Access) -> Lock {
+pub fn etcd_store_with(access: &EtcdAccess) -> LockClient {
     let store = EtcdStore::new(access, PREFIX);
-    Lock::of(SlotStore::Etcd(store.with_ticket_lease(TICKET_LEASE)))
+    LockClient::new(SlotStore::Etcd(store.with_ticket_ttl(TICKET_TTL)))
 }
 
 impl Bench {
@@ -140,13 +150,13 @@ impl Bench {
         Self::Etcd(Box::new(Cluster::start(1).await))
     }
 
-    pub async fn fenced() -> Self {
-        let asks = Asks { certificate: true, user: true, ..Asks::default() };
-        Self::Fenced(Box::new(Fenced::start(1, asks).await))
+    pub async fn tls_etcd() -> Self {
+        let auth = AuthOptions { certificate: true, user: true, ..AuthOptions::default() };
+        Self::TlsEtcd(Box::new(TlsEtcd::start(1, auth).await))
     }
 
-    pub async fn guarded() -> Self {
-        Self::Guarded(Box::new(Guarded::start(1, Release::Silent).await))
+    pub async fn restricted_etcd() -> Self {
+        Self::RestrictedEtcd(Box::new(RestrictedEtcd::start(1, EtcdRelease::AllRestricted).await))
     }
 
     pub fn local() -> Self {
@@ -158,37 +168,38 @@ impl Bench {
     pub fn database() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store =
-            lockkeeper_hub::database::open(&dir.path().join("slots.redb"), TICKET_LEASE).unwrap();
+            lockkeeper_hub::database::open(&dir.path().join("slots.redb"), TICKET_TTL).unwrap();
         Self::Database(dir, store)
     }
 
     /// Starts a hub on top of `backend`, and returns a bench whose clients use FleetLock.
-    pub async fn hub(behind: Self) -> Self {
-        let url = hub::serve(behind.store().store, RULES).await;
-        Self::Hub(Box::new(behind), url)
+    pub async fn hub(backend: Self) -> Self {
+        let url = hub::serve(backend.store().store, NO_DELAY_POLICY).await;
+        Self::Hub(Box::new(backend), url)
     }
 
     /// Returns a new client of the store, as a separate node would have.
-    pub fn store(&self) -> Lock {
+    pub fn store(&self) -> LockClient {
         match self {
             Self::Etcd(cluster) => etcd_store(&cluster.endpoints()),
-            Self::Fenced(fenced) => store_by(&fenced.access()),
-            Self::Guarded(guarded) => store_by(&guarded.access()),
+            Self::TlsEtcd(etcd) => etcd_store_with(&etcd.access()),
+            Self::RestrictedEtcd(etcd) => etcd_store_with(&etcd.access()),
             Self::Local(_, store) | Self::Database(_, store) => {
-                Lock::of(SlotStore::Local(store.clone()))
+                LockClient::new(SlotStore::Local(store.clone()))
             }
-            Self::Hub(behind, url) => {
-                Lock { beside: Some(behind.store().store), ..Lock::of(hub::client(url)) }
-            }
+            Self::Hub(backend, url) => LockClient {
+                backend: Some(backend.store().store),
+                ..LockClient::new(hub::client(url))
+            },
         }
     }
 
     /// Returns a value that changes with every write to the store.
-    pub async fn mark(&self) -> String {
+    pub async fn write_marker(&self) -> String {
         match self {
             Self::Etcd(cluster) => revision(cluster).await,
-            Self::Fenced(fenced) => revision(&fenced.cluster).await,
-            Self::Guarded(guarded) => revision(&guarded.cluster).await,
+            Self::TlsEtcd(etcd) => revision(&etcd.cluster).await,
+            Self::RestrictedEtcd(etcd) => revision(&etcd.cluster).await,
             Self::Local(dir, _) => match std::fs::metadata(dir.path().join("slots.json")) {
                 Ok(file) => format!("{} {} {}", file.ino(), file.mtime(), file.mtime_nsec()),
                 Err(_) => "none".to_owned(),
@@ -197,14 +208,14 @@ impl Bench {
                 let bytes = std::fs::read(dir.path().join("slots.redb")).unwrap();
                 format!("{:?}", Sha256::digest(bytes))
             }
-            Self::Hub(behind, _) => Box::pin(behind.mark()).await,
+            Self::Hub(backend, _) => Box::pin(backend.write_marker()).await,
         }
     }
 }
 
 async fn revision(cluster: &Cluster) -> String {
-    let answer = cluster.client().await.get("any", None).await.unwrap();
-    answer.header().unwrap().revision().to_string()
+    let response = cluster.client().await.get("any", None).await.unwrap();
+    response.header().unwrap().revision().to_string()
 }
 
 pub fn claim(node: &str) -> Holder {
@@ -226,29 +237,29 @@ pub fn halt() -> AdminOp {
 /// An `acquire` call running in a background task.
 pub struct Waiter {
     pub node: String,
-    pub task: JoinHandle<Result<Token, StoreError>>,
-    seen: mpsc::UnboundedReceiver<Result<SlotsView, StoreError>>,
+    pub task: JoinHandle<Result<FencingToken, StoreError>>,
+    updates: mpsc::UnboundedReceiver<Result<GroupView, StoreError>>,
 }
 
 /// Starts acquiring a slot in a background task.
-pub fn start(store: Lock, claim: Holder) -> Waiter {
-    let (tell, seen) = mpsc::unbounded_channel();
+pub fn spawn_acquire(store: LockClient, claim: Holder) -> Waiter {
+    let (sender, updates) = mpsc::unbounded_channel();
     let node = claim.node.clone();
     let task = tokio::spawn(async move {
         store
-            .acquire(&claim, |news| {
-                let first = |views: Views| views.into_values().next().expect("a view");
-                let _ = tell.send(news.map(first));
+            .acquire(&claim, |update| {
+                let first = |views: GroupViews| views.into_values().next().expect("a view");
+                let _ = sender.send(update.map(first));
             })
             .await
     });
-    Waiter { node, task, seen }
+    Waiter { node, task, updates }
 }
 
 /// Starts acquiring a slot in the background, and waits until the node's ticket is in the queue.
-pub async fn queue(bench: &Bench, node: &str) -> Waiter {
+pub async fn enqueue(bench: &Bench, node: &str) -> Waiter {
     let store = bench.store();
-    let waiter = start(store.clone(), claim(node));
+    let waiter = spawn_acquire(store.clone(), claim(node));
     eventually(&format!("{node} is in the queue"), || async {
         let view = store.view().await.unwrap();
         view.queue.iter().any(|t| t.node == node).then_some(())
@@ -259,34 +270,34 @@ pub async fn queue(bench: &Bench, node: &str) -> Waiter {
 
 impl Waiter {
     /// Waits until the node is admitted, and returns its fencing token.
-    pub async fn token(self) -> Token {
+    pub async fn wait_for_token(self) -> FencingToken {
         within(&format!("{} is admitted", self.node), self.task).await.unwrap().unwrap()
     }
 
     /// Waits until `acquire` fails, and returns the error.
-    pub async fn error(self) -> StoreError {
+    pub async fn wait_for_error(self) -> StoreError {
         within(&format!("{} is refused", self.node), self.task).await.unwrap().unwrap_err()
     }
 
     /// Waits until `acquire` reports an update for which `matcher` returns `Some`, and returns that
     /// value.
-    pub async fn told<T>(
+    pub async fn wait_for_update<T>(
         &mut self,
-        what: &str,
-        like: impl Fn(&Result<SlotsView, StoreError>) -> Option<T>,
+        description: &str,
+        matcher: impl Fn(&Result<GroupView, StoreError>) -> Option<T>,
     ) -> T {
         let listen = async {
             loop {
-                let news = self.seen.recv().await.expect("acquire is still running");
-                if let Some(found) = like(&news) {
+                let update = self.updates.recv().await.expect("acquire is still running");
+                if let Some(found) = matcher(&update) {
                     return found;
                 }
             }
         };
-        within(what, listen).await
+        within(description, listen).await
     }
 
-    pub fn waits(&self) -> bool {
+    pub fn is_waiting(&self) -> bool {
         !self.task.is_finished()
     }
 }

@@ -2,58 +2,59 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lockkeeper_core::packages::canary::Verified;
+use lockkeeper_core::packages::canary::CanaryRecord;
 use lockkeeper_lock::{
     SlotStore, StoreError,
-    etcd::{Access, EtcdStore},
+    etcd::{EtcdAccess, EtcdStore},
     local::LocalStore,
 };
 use support::etcd::Cluster;
 
 use super::bench::PREFIX;
 
-fn verified(name: &str, version: &str) -> Verified {
+fn verified(name: &str, version: &str) -> CanaryRecord {
     let packages = BTreeMap::from([("bash:amd64".to_owned(), version.to_owned())]);
-    Verified { packages, ..Verified::new(name) }
+    CanaryRecord { packages, ..CanaryRecord::new(name) }
 }
 
 fn store(etcd: &Cluster) -> SlotStore {
-    let access = Access::open(&etcd.endpoints(), Duration::from_secs(5));
+    let access = EtcdAccess::insecure(&etcd.endpoints(), Duration::from_secs(5));
     SlotStore::Etcd(EtcdStore::new(&access, PREFIX))
 }
 
 #[tokio::test]
-async fn what_canaries_verified_is_read_by_group_and_the_newest_word_counts() {
+async fn verified_packages_are_read_per_group_and_the_latest_report_wins() {
     let etcd = Cluster::start(1).await;
     let store = store(&etcd);
-    assert_eq!(store.verified("canary").await.unwrap(), []);
+    assert_eq!(store.verified_packages("canary").await.unwrap(), []);
     for (group, node, version) in
         [("canary", "a", "1"), ("canary", "b", "1"), ("canary-2", "c", "9"), ("canary", "a", "2")]
     {
         store.publish_verified(group, node, &verified(node, version)).await.unwrap();
     }
-    let found = store.verified("canary").await.unwrap();
+    let found = store.verified_packages("canary").await.unwrap();
     assert_eq!(found, [verified("a", "2"), verified("b", "1")]);
 }
 
 #[tokio::test]
-async fn a_word_that_cannot_be_read_is_not_passed_over() {
+async fn an_unreadable_canary_report_is_an_error() {
     let etcd = Cluster::start(1).await;
     let store = store(&etcd);
     store.publish_verified("canary", "a", &verified("a", "1")).await.unwrap();
-    for (value, words) in [("{}", "not a value of lockkeeper's"), (r#"{"schema":2}"#, "a newer")] {
+    for (value, expected) in [("{}", "not a value of lockkeeper's"), (r#"{"schema":2}"#, "a newer")]
+    {
         let key = format!("{PREFIX}/groups/canary/verified/b");
         etcd.client().await.put(key, value, None).await.unwrap();
-        let error = store.verified("canary").await.unwrap_err();
+        let error = store.verified_packages("canary").await.unwrap_err();
         assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}");
-        assert!(error.to_string().contains(words), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_lock_without_a_fleet_knows_no_canaries() {
+async fn the_local_store_does_not_support_canaries() {
     let dir = tempfile::tempdir().unwrap();
     let store = SlotStore::Local(LocalStore::new(dir.path().join("slots.json")));
-    let error = store.verified("canary").await.unwrap_err();
+    let error = store.verified_packages("canary").await.unwrap_err();
     assert!(error.to_string().contains("etcd-lock"), "{error}");
 }

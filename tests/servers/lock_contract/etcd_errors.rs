@@ -14,10 +14,10 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::bench::{Bench, Lock, PREFIX, claim, etcd_store, halt, start};
+use super::bench::{Bench, LockClient, PREFIX, claim, etcd_store, halt, spawn_acquire};
 
 /// Starts a TCP server that replies to any input with `text`, and returns its URL.
-async fn server(text: &'static str) -> String {
+async fn start_mock_server(text: &'static str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
@@ -30,38 +30,38 @@ async fn server(text: &'static str) -> String {
 }
 
 /// Returns the URL of a closed port.
-async fn dead() -> String {
+async fn closed_port_url() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
 
-fn store_at(url: &str) -> Lock {
+fn store_at(url: &str) -> LockClient {
     etcd_store(&[url.to_owned()])
 }
 
-async fn acquire_error(store: Lock) -> StoreError {
-    start(store, claim("a")).error().await
+async fn acquire_error(store: LockClient) -> StoreError {
+    spawn_acquire(store, claim("a")).wait_for_error().await
 }
 
 #[tokio::test]
-async fn what_answers_but_is_not_etcd_is_unusable() {
+async fn a_server_that_is_not_etcd_is_unusable() {
     for text in [
         "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
         "<!DOCTYPE html><html><body>Error</body></html>",
         "SSH-2.0-OpenSSH_9.2p1 Debian-2\r\n",
     ] {
-        let url = server(text).await;
+        let url = start_mock_server(text).await;
         for error in [store_at(&url).view().await.unwrap_err(), acquire_error(store_at(&url)).await]
         {
             assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}");
-            let said = error.to_string();
-            assert!(said.starts_with(&format!("{url}: what answers is not etcd")), "{said}");
+            let message = error.to_string();
+            assert!(message.starts_with(&format!("{url}: what answers is not etcd")), "{message}");
         }
     }
 }
 
 #[tokio::test]
-async fn endpoints_that_cannot_be_one_are_unusable() {
+async fn invalid_endpoints_are_unusable() {
     for url in ["ftp://192.0.2.1", "http://not a host", "https://192.0.2.1:2379"] {
         let error = etcd_store(&[url.to_owned()]).view().await.unwrap_err();
         assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}");
@@ -72,45 +72,47 @@ async fn endpoints_that_cannot_be_one_are_unusable() {
 }
 
 #[tokio::test]
-async fn who_is_not_there_is_unreachable_and_said_shortly() {
-    let url = dead().await;
+async fn a_refused_connection_is_unreachable_with_a_short_message() {
+    let url = closed_port_url().await;
     let error = store_at(&url).view().await.unwrap_err();
     assert!(matches!(error, StoreError::Unreachable { .. }));
     assert_eq!(error.to_string(), format!("{url}: connection refused"));
-    let mut waiter = start(store_at(&url), claim("a"));
+    let mut waiter = spawn_acquire(store_at(&url), claim("a"));
     for _ in 0..2 {
-        let said =
-            waiter.told("acquire reports the error", |news| Some(news.as_ref().unwrap_err().to_string()));
-        assert_eq!(said.await, format!("{url}: connection refused"));
+        let message = waiter.wait_for_update("acquire reports the error", |update| {
+            Some(update.as_ref().unwrap_err().to_string())
+        });
+        assert_eq!(message.await, format!("{url}: connection refused"));
     }
-    assert!(waiter.waits());
+    assert!(waiter.is_waiting());
 }
 
 #[tokio::test]
-async fn who_never_answers_is_unreachable() {
+async fn an_unresponsive_server_is_unreachable() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let error = within("the request times out", store_at(&url).view()).await.unwrap_err();
     assert_eq!(error.to_string(), format!("{url}: no answer within 2s"));
-    let both = etcd_store(&[url, server("no").await]).view().await.unwrap_err();
+    let both = etcd_store(&[url, start_mock_server("no").await]).view().await.unwrap_err();
     assert!(matches!(both, StoreError::Unreachable { .. }), "one endpoint may still recover");
 }
 
 #[tokio::test]
-async fn a_dead_endpoint_and_one_that_is_not_etcd_do_not_matter_beside_a_good_one() {
+async fn dead_and_non_etcd_endpoints_are_skipped() {
     let cluster = Cluster::start(1).await;
-    let mut endpoints = vec![dead().await, server("HTTP/1.1 400 Bad Request\r\n\r\n").await];
+    let mut endpoints =
+        vec![closed_port_url().await, start_mock_server("HTTP/1.1 400 Bad Request\r\n\r\n").await];
     endpoints.extend(cluster.endpoints());
     let store = etcd_store(&endpoints);
     let token = within("a slot", store.acquire(&claim("a"), |_| {})).await.unwrap();
     assert!(token > 0);
-    store.admin(&AdminOp::SetMax(3)).await.unwrap();
+    store.apply_admin_op(&AdminOp::SetMax(3)).await.unwrap();
     store.release("a", "nonce-a", Duration::ZERO).await.unwrap();
     assert_eq!(store.view().await.unwrap().slots.holders, []);
 }
 
 #[tokio::test]
-async fn a_value_that_cannot_be_read_is_never_overwritten() {
+async fn an_unreadable_value_is_never_overwritten() {
     let bench = Bench::etcd().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
     let (mut client, store) = (cluster.client().await, bench.store());
@@ -120,9 +122,9 @@ async fn a_value_that_cannot_be_read_is_never_overwritten() {
         let release = store.release("a", "nonce-a", Duration::ZERO).await.unwrap_err();
         let errors = [
             store.view().await.unwrap_err(),
-            store.held("a", "nonce-a").await.unwrap_err(),
-            store.admin(&AdminOp::SetMax(2)).await.unwrap_err(),
-            store.admin(&halt()).await.unwrap_err(),
+            store.held_token("a", "nonce-a").await.unwrap_err(),
+            store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap_err(),
+            store.apply_admin_op(&halt()).await.unwrap_err(),
             release,
             acquire_error(store.clone()).await,
         ];
@@ -140,15 +142,15 @@ async fn a_value_that_becomes_unreadable_ends_the_wait() {
     let bench = Bench::etcd().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
     bench.store().acquire(&claim("x"), |_| {}).await.unwrap();
-    let waiter = super::bench::queue(&bench, "a").await;
+    let waiter = super::bench::enqueue(&bench, "a").await;
     let key = format!("{PREFIX}/groups/default/slots");
     cluster.client().await.put(key, r#"{"schema":2}"#, None).await.unwrap();
-    let error = waiter.error().await;
+    let error = waiter.wait_for_error().await;
     assert!(error.to_string().contains("written by a newer lockkeeper (schema 2"), "{error}");
 }
 
 #[tokio::test]
-async fn who_publishes_counts_as_alive_under_a_lease() {
+async fn publishing_a_record_starts_a_heartbeat_lease() {
     let bench = Bench::etcd().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
     let (mut client, store) = (cluster.client().await, bench.store());

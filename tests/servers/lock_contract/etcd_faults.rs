@@ -12,11 +12,11 @@ use std::{
 use etcd_client::CompactionOptions;
 use lockkeeper_core::lock::{
     change::AdminOp,
-    semaphore::{Slots, SlotsView},
+    semaphore::{GroupSemaphore, GroupView},
 };
 use lockkeeper_lock::{
     NodeRecord, SlotStore, StoreError,
-    etcd::{Access, EtcdStore},
+    etcd::{EtcdAccess, EtcdStore},
 };
 use support::{
     etcd::Cluster,
@@ -26,11 +26,11 @@ use support::{
 use tokio::task::JoinSet;
 
 use super::{
-    bench::{Bench, Lock, PREFIX, claim, etcd_store, queue, start},
-    history::replay,
+    bench::{Bench, LockClient, PREFIX, claim, enqueue, etcd_store, spawn_acquire},
+    history::replay_history,
 };
 
-async fn one_member() -> (Bench, Lock) {
+async fn one_member() -> (Bench, LockClient) {
     let bench = Bench::etcd().await;
     let store = bench.store();
     (bench, store)
@@ -39,8 +39,8 @@ async fn one_member() -> (Bench, Lock) {
 fn cluster(bench: &mut Bench) -> &mut Cluster {
     match bench {
         Bench::Etcd(cluster) => cluster,
-        Bench::Fenced(..)
-        | Bench::Guarded(..)
+        Bench::TlsEtcd(..)
+        | Bench::RestrictedEtcd(..)
         | Bench::Local(..)
         | Bench::Database(..)
         | Bench::Hub(..) => {
@@ -50,16 +50,16 @@ fn cluster(bench: &mut Bench) -> &mut Cluster {
 }
 
 /// Releases a node's slot, retrying until it succeeds, as an agent does.
-async fn release(store: &Lock, node: &str) {
+async fn release(store: &LockClient, node: &str) {
     eventually(&format!("{node} releases"), || async {
         store.release(node, &format!("nonce-{node}"), Duration::ZERO).await.ok()
     })
     .await;
 }
 
-fn unreachable(news: &Result<SlotsView, StoreError>) -> Option<String> {
-    match news {
-        Err(StoreError::Unreachable { what }) => Some(what.clone()),
+fn unreachable_message(update: &Result<GroupView, StoreError>) -> Option<String> {
+    match update {
+        Err(StoreError::Unreachable { message: what }) => Some(what.clone()),
         _ => None,
     }
 }
@@ -92,7 +92,7 @@ impl Fleet {
         Self { tasks, done }
     }
 
-    async fn passed(&self, rounds: usize) {
+    async fn wait_for_rounds(&self, rounds: usize) {
         eventually(&format!("{rounds} rounds"), || async {
             (self.done.load(Ordering::SeqCst) >= rounds).then_some(())
         })
@@ -101,94 +101,96 @@ impl Fleet {
 }
 
 #[tokio::test]
-async fn the_slots_go_round_in_order_while_members_are_killed() {
+async fn slots_are_granted_in_order_while_members_are_killed() {
     let mut cluster = Cluster::start(3).await;
-    etcd_store(&cluster.endpoints()).admin(&AdminOp::SetMax(2)).await.unwrap();
+    etcd_store(&cluster.endpoints()).apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
     let (nodes, rounds) = (10, 12);
     let fleet = Fleet::start(&cluster.endpoints(), nodes, rounds, 2);
     for kill in 0..4 {
-        fleet.passed(kill * 20 + 10).await;
+        fleet.wait_for_rounds(kill * 20 + 10).await;
         let leader = cluster.leader().await;
         // Alternate between killing the leader and a follower.
         let victim = if kill % 2 == 0 { leader } else { (leader + 1) % 3 };
         cluster.kill(victim);
-        fleet.passed(kill * 20 + 20).await;
+        fleet.wait_for_rounds(kill * 20 + 20).await;
         cluster.restart(victim);
-        cluster.ready().await;
+        cluster.wait_until_ready().await;
     }
     within("all nodes finish their rounds", fleet.tasks.join_all()).await;
-    let admissions = replay(&mut cluster.client().await).await;
+    let admissions = replay_history(&mut cluster.client().await).await;
     assert_eq!(admissions.len(), nodes * rounds, "each admission counts once");
 }
 
 #[tokio::test]
-async fn without_a_quorum_acquire_says_so_and_goes_on_when_it_is_back() {
+async fn acquire_reports_a_lost_quorum_and_continues_when_it_returns() {
     let mut cluster = Cluster::start(3).await;
     let store = etcd_store(&cluster.endpoints());
     store.acquire(&claim("x"), |_| {}).await.unwrap();
-    let mut waiter = start(etcd_store(&cluster.endpoints()), claim("a"));
-    waiter.told("a waits", |news| news.as_ref().ok().map(|_| ())).await;
+    let mut waiter = spawn_acquire(etcd_store(&cluster.endpoints()), claim("a"));
+    waiter.wait_for_update("a waits", |update| update.as_ref().ok().map(|_| ())).await;
     let leader = cluster.leader().await;
     cluster.kill(leader);
     cluster.kill((leader + 1) % 3);
-    let what = waiter.told("the quorum is lost", unreachable).await;
-    assert!(what.contains("http://127."), "{what}");
-    waiter.told("the quorum is still lost", unreachable).await;
+    let message = waiter.wait_for_update("the quorum is lost", unreachable_message).await;
+    assert!(message.contains("http://127."), "{message}");
+    waiter.wait_for_update("the quorum is still lost", unreachable_message).await;
     assert!(matches!(store.view().await, Err(StoreError::Unreachable { .. })));
     let failed = store.release("x", "nonce-x", Duration::ZERO).await;
     assert!(matches!(failed, Err(StoreError::Unreachable { .. })));
     cluster.restart(leader);
     release(&store, "x").await;
-    waiter.token().await;
-    replay(&mut cluster.client().await).await;
+    waiter.wait_for_token().await;
+    replay_history(&mut cluster.client().await).await;
 }
 
 #[tokio::test]
-async fn a_frozen_member_is_passed_over() {
+async fn a_frozen_member_is_skipped() {
     let cluster = Cluster::start(3).await;
     let frozen = (cluster.leader().await + 1) % 3;
     let mut endpoints = cluster.endpoints();
     endpoints.swap(0, frozen);
     let (store, waiting) = (etcd_store(&endpoints), etcd_store(&endpoints));
     store.acquire(&claim("x"), |_| {}).await.unwrap();
-    let mut waiter = start(waiting, claim("a"));
-    waiter.told("a waits at the member that will freeze", |n| n.as_ref().ok().map(|_| ())).await;
+    let mut waiter = spawn_acquire(waiting, claim("a"));
+    waiter
+        .wait_for_update("a waits at the member that will freeze", |n| n.as_ref().ok().map(|_| ()))
+        .await;
     cluster.freeze(frozen);
     release(&store, "x").await;
-    waiter.token().await;
+    waiter.wait_for_token().await;
 }
 
 #[tokio::test]
 async fn a_waiter_survives_the_restart_of_the_only_member() {
     let (mut bench, store) = one_member().await;
     store.acquire(&claim("x"), |_| {}).await.unwrap();
-    let mut waiter = queue(&bench, "a").await;
+    let mut waiter = enqueue(&bench, "a").await;
     cluster(&mut bench).kill(0);
-    waiter.told("etcd is gone", unreachable).await;
+    waiter.wait_for_update("etcd is gone", unreachable_message).await;
     cluster(&mut bench).restart(0);
     release(&store, "x").await;
-    waiter.token().await;
+    waiter.wait_for_token().await;
 }
 
 #[tokio::test]
-async fn a_dead_waiters_ticket_expires_and_the_next_one_goes() {
+async fn a_dead_waiters_ticket_expires_and_the_next_waiter_is_admitted() {
     let (bench, store) = one_member().await;
     store.acquire(&claim("x"), |_| {}).await.unwrap();
-    let dead = queue(&bench, "a").await;
-    let next = queue(&bench, "b").await;
+    let dead = enqueue(&bench, "a").await;
+    let next = enqueue(&bench, "b").await;
     dead.task.abort();
     release(&store, "x").await;
-    next.token().await;
+    next.wait_for_token().await;
 }
 
 #[tokio::test]
-async fn a_live_waiter_keeps_its_place_beyond_the_lease_and_over_a_restart() {
+async fn a_live_waiter_keeps_its_position_beyond_the_lease_ttl_and_across_a_restart() {
     let (bench, store) = one_member().await;
     store.acquire(&claim("x"), |_| {}).await.unwrap();
-    let first = queue(&bench, "b").await;
-    let mut second = queue(&bench, "a").await;
+    let first = enqueue(&bench, "b").await;
+    let mut second = enqueue(&bench, "a").await;
     // The expiry of this dead waiter's ticket shows that a full lease period has passed.
-    let dead = queue(&bench, "dead").await;
+    let dead = enqueue(&bench, "dead").await;
     dead.task.abort();
     eventually("the dead waiter's ticket expires", || async {
         let view = store.view().await.unwrap();
@@ -198,7 +200,7 @@ async fn a_live_waiter_keeps_its_place_beyond_the_lease_and_over_a_restart() {
     })
     .await;
     first.task.abort();
-    let again = start(bench.store(), claim("b"));
+    let again = spawn_acquire(bench.store(), claim("b"));
     eventually("b moves its ticket to a new lease", || async {
         let key = format!("{PREFIX}/groups/default/queue/b");
         let Bench::Etcd(cluster) = &bench else { panic!() };
@@ -207,19 +209,19 @@ async fn a_live_waiter_keeps_its_place_beyond_the_lease_and_over_a_restart() {
     })
     .await;
     release(&store, "x").await;
-    again.token().await;
-    assert!(second.waits());
+    again.wait_for_token().await;
+    assert!(second.is_waiting());
     release(&store, "b").await;
-    second.told("a is first in the queue", |n| n.as_ref().ok().map(|_| ())).await;
-    second.token().await;
+    second.wait_for_update("a is first in the queue", |n| n.as_ref().ok().map(|_| ())).await;
+    second.wait_for_token().await;
 }
 
 #[tokio::test]
 async fn a_waiter_whose_lease_is_lost_queues_again_at_the_end() {
     let (bench, store) = one_member().await;
     store.acquire(&claim("x"), |_| {}).await.unwrap();
-    let first = queue(&bench, "a").await;
-    let second = queue(&bench, "b").await;
+    let first = enqueue(&bench, "a").await;
+    let second = enqueue(&bench, "b").await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
     let mut client = cluster.client().await;
     let ticket = client.get(format!("{PREFIX}/groups/default/queue/a"), None).await.unwrap();
@@ -231,37 +233,37 @@ async fn a_waiter_whose_lease_is_lost_queues_again_at_the_end() {
     })
     .await;
     release(&store, "x").await;
-    second.token().await;
-    assert!(first.waits());
+    second.wait_for_token().await;
+    assert!(first.is_waiting());
     release(&store, "b").await;
-    first.token().await;
-    assert_eq!(replay(&mut client).await.len(), 3);
+    first.wait_for_token().await;
+    assert_eq!(replay_history(&mut client).await.len(), 3);
 }
 
 #[tokio::test]
-async fn compaction_does_not_disturb_those_who_wait() {
+async fn compaction_does_not_affect_waiters() {
     let (mut bench, store) = one_member().await;
     store.acquire(&claim("x"), |_| {}).await.unwrap();
-    let (first, second) = (queue(&bench, "a").await, queue(&bench, "b").await);
+    let (first, second) = (enqueue(&bench, "a").await, enqueue(&bench, "b").await);
     let mut client = cluster(&mut bench).client().await;
     let now = client.put("any", "", None).await.unwrap().header().unwrap().revision();
     client.compact(now, Some(CompactionOptions::new().with_physical())).await.unwrap();
     release(&store, "x").await;
-    first.token().await;
+    first.wait_for_token().await;
     release(&store, "a").await;
-    second.token().await;
+    second.wait_for_token().await;
 }
 
 /// Proxy trigger: a byte sequence found only in the transaction that admits node `a`.
 const ADMISSION_OF_A: &str = r#""holders":[{"node":"a""#;
 
 #[tokio::test]
-async fn an_admission_whose_reply_is_lost_is_found_again() {
+async fn an_admission_whose_reply_is_lost_is_recovered() {
     let (bench, store) = one_member().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
-    let proxy = Proxy::to(cluster.address(0), ADMISSION_OF_A, Fault::LoseReplies).await;
+    let proxy = Proxy::with_fault(cluster.address(0), ADMISSION_OF_A, Fault::LoseReplies).await;
     store.acquire(&claim("x"), |_| {}).await.unwrap();
-    let waiter = start(etcd_store(&[proxy.url()]), claim("a"));
+    let waiter = spawn_acquire(etcd_store(&[proxy.url()]), claim("a"));
     release(&store, "x").await;
     let client = cluster.client().await;
     let admitted = eventually("etcd admits a", || {
@@ -272,30 +274,34 @@ async fn an_admission_whose_reply_is_lost_is_found_again() {
         }
     })
     .await;
-    assert!(proxy.happened() && waiter.waits(), "the reply did not get through");
-    assert_eq!(waiter.token().await, admitted);
-    let admissions = replay(&mut cluster.client().await).await;
+    assert!(proxy.has_fault_fired() && waiter.is_waiting(), "the reply did not get through");
+    assert_eq!(waiter.wait_for_token().await, admitted);
+    let admissions = replay_history(&mut cluster.client().await).await;
     assert_eq!(admissions.iter().filter(|a| a.node == "a").count(), 1);
 }
 
 #[tokio::test]
-async fn an_admission_that_arrives_after_its_claimant_left_is_void() {
+async fn an_admission_delayed_until_after_its_node_left_has_no_effect() {
     let (bench, store) = one_member().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
-    let proxy = Proxy::to(cluster.address(0), ADMISSION_OF_A, Fault::HoldRequest).await;
-    let waiter = start(etcd_store(&[proxy.url()]), claim("a"));
-    eventually("a tries to take the slot", || async { proxy.happened().then_some(()) }).await;
+    let proxy = Proxy::with_fault(cluster.address(0), ADMISSION_OF_A, Fault::HoldRequest).await;
+    let waiter = spawn_acquire(etcd_store(&[proxy.url()]), claim("a"));
+    eventually("a tries to take the slot", || async { proxy.has_fault_fired().then_some(()) })
+        .await;
     waiter.task.abort();
-    assert_eq!(store.leave("a", "nonce-a").await.unwrap(), None);
+    assert_eq!(store.leave_queues("a", "nonce-a").await.unwrap(), None);
     let handled = async || {
         let name = r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Txn""#;
         cluster.metric(0, name).await
     };
     let before = handled().await;
-    proxy.let_go();
-    eventually("etcd processes the delayed transaction", || async { (handled().await > before).then_some(()) }).await;
-    assert_eq!(store.view().await.unwrap().slots, Slots::default());
-    assert_eq!(store.held("a", "nonce-a").await.unwrap(), None);
+    proxy.release_request();
+    eventually("etcd processes the delayed transaction", || async {
+        (handled().await > before).then_some(())
+    })
+    .await;
+    assert_eq!(store.view().await.unwrap().slots, GroupSemaphore::default());
+    assert_eq!(store.held_token("a", "nonce-a").await.unwrap(), None);
 }
 
 /// Proxy trigger: the first request with this byte sequence is the transaction that enqueues the
@@ -303,36 +309,46 @@ async fn an_admission_that_arrives_after_its_claimant_left_is_void() {
 const TICKET_OF_A: &str = r#""nonce":"nonce-a""#;
 
 #[tokio::test]
-async fn a_ticket_that_arrives_after_its_waiter_has_had_its_turn_is_void() {
+async fn a_ticket_delayed_until_after_its_waiter_was_served_has_no_effect() {
     let (bench, store) = one_member().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
-    let proxy = Proxy::to(cluster.address(0), TICKET_OF_A, Fault::HoldRequest).await;
+    let proxy = Proxy::with_fault(cluster.address(0), TICKET_OF_A, Fault::HoldRequest).await;
     let mut endpoints = vec![proxy.url()];
     endpoints.extend(cluster.endpoints());
     // Use a TTL long enough that the lease would not have expired when the delayed ticket arrives.
-    let patient = EtcdStore::new(&Access::open(&endpoints, Duration::from_secs(1)), PREFIX);
-    let patient = patient.with_ticket_lease(Duration::from_secs(600));
-    start(Lock::of(SlotStore::Etcd(patient)), claim("a")).token().await;
-    assert!(proxy.happened(), "the proxy holds the first ticket");
-    release(&store, "a").await;
-    let before = decided(cluster).await;
-    proxy.let_go();
-    eventually("etcd processes the delayed transaction", || async { (decided(cluster).await > before).then_some(()) })
+    let long_ttl_store =
+        EtcdStore::new(&EtcdAccess::insecure(&endpoints, Duration::from_secs(1)), PREFIX);
+    let long_ttl_store = long_ttl_store.with_ticket_ttl(Duration::from_secs(600));
+    spawn_acquire(LockClient::new(SlotStore::Etcd(long_ttl_store)), claim("a"))
+        .wait_for_token()
         .await;
-    assert_eq!(store.view().await.unwrap().queue, [], "the delayed ticket must not be left in the queue");
+    assert!(proxy.has_fault_fired(), "the proxy holds the first ticket");
+    release(&store, "a").await;
+    let before = handled_txn_count(cluster).await;
+    proxy.release_request();
+    eventually("etcd processes the delayed transaction", || async {
+        (handled_txn_count(cluster).await > before).then_some(())
+    })
+    .await;
+    assert_eq!(
+        store.view().await.unwrap().queue,
+        [],
+        "the delayed ticket must not be left in the queue"
+    );
 }
 
 /// Returns the number of transactions that etcd has processed.
-async fn decided(cluster: &Cluster) -> f64 {
-    let of = |code| format!(r#"grpc_server_handled_total{{grpc_code="{code}",grpc_method="Txn""#);
-    cluster.metric(0, &of("OK")).await + cluster.metric(0, &of("NotFound")).await
+async fn handled_txn_count(cluster: &Cluster) -> f64 {
+    let metric_name =
+        |code| format!(r#"grpc_server_handled_total{{grpc_code="{code}",grpc_method="Txn""#);
+    cluster.metric(0, &metric_name("OK")).await + cluster.metric(0, &metric_name("NotFound")).await
 }
 
 #[tokio::test]
-async fn a_record_that_arrives_late_does_not_replace_a_newer_one() {
+async fn a_delayed_record_does_not_replace_a_newer_one() {
     let (bench, _) = one_member().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
-    let proxy = Proxy::to(cluster.address(0), "draining", Fault::HoldRequest).await;
+    let proxy = Proxy::with_fault(cluster.address(0), "draining", Fault::HoldRequest).await;
     let lock = etcd_store(&[vec![proxy.url()], cluster.endpoints()].concat());
     let record = |phase: &str, service: &str| NodeRecord {
         name: "web-1".into(),
@@ -343,25 +359,27 @@ async fn a_record_that_arrives_late_does_not_replace_a_newer_one() {
         report: None,
         address: None,
     };
-    let in_doubt = lock.publish("a", &record("draining", "draining")).await;
-    assert!(matches!(in_doubt, Err(StoreError::Unreachable { .. })));
+    let delayed = lock.publish("a", &record("draining", "draining")).await;
+    assert!(matches!(delayed, Err(StoreError::Unreachable { .. })));
     let newest = record("steady", "in-service");
     lock.publish("a", &newest).await.unwrap();
-    let before = decided(cluster).await;
-    proxy.let_go();
-    eventually("etcd processes the delayed transaction", || async { (decided(cluster).await > before).then_some(()) })
-        .await;
+    let before = handled_txn_count(cluster).await;
+    proxy.release_request();
+    eventually("etcd processes the delayed transaction", || async {
+        (handled_txn_count(cluster).await > before).then_some(())
+    })
+    .await;
     assert_eq!(lock.nodes().await.unwrap()["a"], newest);
     let service = cluster.client().await.get(format!("{PREFIX}/service/a"), None).await.unwrap();
     assert_eq!(service.kvs()[0].value_str().unwrap(), "in-service");
 }
 
 #[tokio::test]
-async fn load_balancers_are_told_where_a_node_is_reached() {
+async fn a_nodes_address_and_name_are_published_for_load_balancers() {
     let (bench, _) = one_member().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
     let lock = etcd_store(&cluster.endpoints());
-    let told = async |kind: &str| {
+    let published = async |kind: &str| {
         let found = cluster.client().await.get(format!("{PREFIX}/{kind}/a"), None).await.unwrap();
         found.kvs().first().map(|kv| kv.value_str().unwrap().to_owned())
     };
@@ -375,21 +393,24 @@ async fn load_balancers_are_told_where_a_node_is_reached() {
         address: None,
     };
     lock.publish("a", &record).await.unwrap();
-    let found = told("address").await;
-    assert!(found.is_none_or(|address| !address.starts_with("127.")), "a loopback address is useless to other machines");
-    assert_eq!(told("name").await.as_deref(), Some("web-1"));
+    let found = published("address").await;
+    assert!(
+        found.is_none_or(|address| !address.starts_with("127.")),
+        "a loopback address is useless to other machines"
+    );
+    assert_eq!(published("name").await.as_deref(), Some("web-1"));
     record.address = Some("2001:db8::7".into());
     lock.publish("a", &record).await.unwrap();
-    assert_eq!(told("address").await.as_deref(), Some("[2001:db8::7]"));
+    assert_eq!(published("address").await.as_deref(), Some("[2001:db8::7]"));
 }
 
 #[tokio::test]
-async fn a_waiter_whose_connection_is_cut_watches_anew() {
+async fn a_waiter_restarts_its_watch_after_a_disconnect() {
     let (bench, store) = one_member().await;
     let Bench::Etcd(cluster) = &bench else { panic!() };
-    let proxy = Proxy::to(cluster.address(0), "(no fault)", Fault::LoseReplies).await;
+    let proxy = Proxy::with_fault(cluster.address(0), "(no fault)", Fault::LoseReplies).await;
     store.acquire(&claim("x"), |_| {}).await.unwrap();
-    let waiter = start(etcd_store(&[proxy.url()]), claim("a"));
+    let waiter = spawn_acquire(etcd_store(&[proxy.url()]), claim("a"));
     for streams in 1..=3 {
         eventually("the waiter watches on a new stream", || async {
             let name = r#"grpc_server_started_total{grpc_method="Watch""#;
@@ -400,22 +421,22 @@ async fn a_waiter_whose_connection_is_cut_watches_anew() {
         })
         .await;
         if streams < 3 {
-            proxy.cut();
+            proxy.cut_connections();
         }
     }
     release(&store, "x").await;
-    waiter.token().await;
+    waiter.wait_for_token().await;
 }
 
 #[tokio::test]
-async fn a_hand_off_costs_the_same_however_long_the_queue_is() {
+async fn the_cost_of_a_hand_off_does_not_depend_on_queue_length() {
     for nodes in [10, 50] {
         let (requests, events) = cost_per_hand_off(nodes).await;
         assert!(requests <= 4.5, "{requests} requests per hand-off with {nodes} nodes");
         // A waiter that starts watching just as its predecessor leaves gets that event twice. Allow
         // this for a fixed number of waiters, regardless of queue length.
-        let few = 5.0 / f64::from(nodes);
-        assert!(events <= 3.0 + few, "{events} events per hand-off with {nodes} nodes");
+        let allowance = 5.0 / f64::from(nodes);
+        assert!(events <= 3.0 + allowance, "{events} events per hand-off with {nodes} nodes");
     }
 }
 
@@ -426,9 +447,9 @@ async fn cost_per_hand_off(nodes: u16) -> (f64, f64) {
     let Bench::Etcd(cluster) = &bench else { panic!() };
     // Use a long TTL, because lease renewals would make the counts depend on timing.
     let store = || {
-        let access = Access::open(&cluster.endpoints(), Duration::from_secs(5));
+        let access = EtcdAccess::insecure(&cluster.endpoints(), Duration::from_secs(5));
         let store = EtcdStore::new(&access, PREFIX);
-        Lock::of(SlotStore::Etcd(store.with_ticket_lease(Duration::from_secs(600))))
+        LockClient::new(SlotStore::Etcd(store.with_ticket_ttl(Duration::from_secs(600))))
     };
     let first = store();
     first.acquire(&claim("x"), |_| {}).await.unwrap();
@@ -459,21 +480,21 @@ async fn cost_per_hand_off(nodes: u16) -> (f64, f64) {
 }
 
 #[tokio::test]
-async fn a_holder_removed_by_hand_edit_of_the_value_can_queue_again() {
+async fn a_holder_removed_by_editing_the_etcd_value_can_acquire_again() {
     let (mut bench, store) = one_member().await;
     store.acquire(&claim("a"), |_| {}).await.unwrap();
     let mut client = cluster(&mut bench).client().await;
-    let empty = serde_json::to_vec(&Slots::default()).unwrap();
+    let empty = serde_json::to_vec(&GroupSemaphore::default()).unwrap();
     client.put(format!("{PREFIX}/groups/default/slots"), empty, None).await.unwrap();
     let token = within("a slot", store.acquire(&claim("a"), |_| {})).await.unwrap();
-    assert_eq!(store.held("a", "nonce-a").await.unwrap(), Some(token));
+    assert_eq!(store.held_token("a", "nonce-a").await.unwrap(), Some(token));
 }
 
 #[tokio::test]
-async fn a_node_hears_that_etcd_has_lost_what_it_told() {
+async fn a_node_notices_when_etcd_has_lost_its_record() {
     let cluster = Cluster::start(1).await;
-    let access = Access::open(&cluster.endpoints(), Duration::from_secs(2));
-    let store = EtcdStore::new(&access, PREFIX).with_alive_lease(Duration::from_secs(2));
+    let access = EtcdAccess::insecure(&cluster.endpoints(), Duration::from_secs(2));
+    let store = EtcdStore::new(&access, PREFIX).with_heartbeat_ttl(Duration::from_secs(2));
     let store = SlotStore::Etcd(store);
     let record = NodeRecord {
         name: "host-a".to_owned(),
@@ -484,7 +505,7 @@ async fn a_node_hears_that_etcd_has_lost_what_it_told() {
         report: None,
         address: None,
     };
-    store.publish("a", &record).await.unwrap();
+    store.publish_record("a", &record).await.unwrap();
     let client = cluster.client().await;
     let lease = eventually("the node is alive", || {
         let mut client = client.clone();
@@ -498,5 +519,5 @@ async fn a_node_hears_that_etcd_has_lost_what_it_told() {
     let all = etcd_client::DeleteOptions::new().with_prefix();
     client.clone().delete(PREFIX, Some(all)).await.unwrap();
     client.clone().lease_revoke(lease).await.unwrap();
-    within("the node notices the lost record", store.forgotten()).await;
+    within("the node notices the lost record", store.wait_until_record_stale()).await;
 }

@@ -5,42 +5,42 @@ use std::time::Duration;
 
 use lockkeeper_core::lock::{
     change::AdminOp,
-    history::What,
-    semaphore::{Halt, Holder, SlotsView},
+    history::HistoryAction,
+    semaphore::{GroupView, Halt, Holder},
 };
 use lockkeeper_lock::StoreError;
 use support::wait::{eventually, within};
 
-use super::bench::{Bench, Lock, claim, halt, start};
+use super::bench::{Bench, LockClient, claim, halt, spawn_acquire};
 
-async fn view(lock: &Lock, group: &str) -> SlotsView {
+async fn view(lock: &LockClient, group: &str) -> GroupView {
     let mut views = lock.store.view(&[group.to_owned()]).await.unwrap();
     views.remove(group).unwrap()
 }
 
-async fn holders(lock: &Lock, group: &str) -> Vec<String> {
+async fn holders(lock: &LockClient, group: &str) -> Vec<String> {
     view(lock, group).await.slots.holders.into_iter().map(|holder| holder.node).collect()
 }
 
-async fn waits_in(lock: &Lock, group: &str, node: &str) {
+async fn wait_until_queued(lock: &LockClient, group: &str, node: &str) {
     eventually(&format!("{node} waits in {group}"), || async {
         view(lock, group).await.queue.iter().any(|t| t.node == node).then_some(())
     })
     .await;
 }
 
-async fn acquire(lock: &Lock, node: &str) -> i64 {
+async fn acquire(lock: &LockClient, node: &str) -> i64 {
     within("a slot", lock.acquire(&claim(node), |_| {})).await.unwrap()
 }
 
-async fn release(lock: &Lock, node: &str) {
+async fn release(lock: &LockClient, node: &str) {
     lock.release(node, &format!("nonce-{node}"), Duration::ZERO).await.unwrap();
 }
 
 fn halt_for(secs: u64) -> AdminOp {
     let AdminOp::Halt { halt, .. } = halt() else { panic!("not a halt") };
-    let lasts = jiff::SignedDuration::from_secs(i64::try_from(secs).unwrap());
-    let expires = Some(lockkeeper_host::clock::wall().checked_add(lasts).unwrap());
+    let duration = jiff::SignedDuration::from_secs(i64::try_from(secs).unwrap());
+    let expires = Some(lockkeeper_host::clock::wall().checked_add(duration).unwrap());
     AdminOp::Halt { halt: Halt { expires, ..halt }, for_secs: Some(secs) }
 }
 
@@ -48,26 +48,26 @@ pub async fn a_node_in_several_groups_gets_all_slots_at_once_or_none(bench: Benc
     let (rack, db) = (bench.store().in_groups(&["rack"]), bench.store().in_groups(&["db"]));
     let both = bench.store().in_groups(&["db", "rack"]);
     acquire(&db, "x").await;
-    let waiter = start(both.clone(), claim("both"));
+    let waiter = spawn_acquire(both.clone(), claim("both"));
     for group in ["db", "rack"] {
-        waits_in(&both, group, "both").await;
+        wait_until_queued(&both, group, "both").await;
     }
     assert_eq!(holders(&both, "rack").await, [""; 0], "a waiting node does not hold the free slot");
     // A later node queues behind the multi-group waiter, even in the group with a free slot: nodes
     // never overtake.
-    let later = start(rack.clone(), claim("later"));
-    waits_in(&both, "rack", "later").await;
+    let later = spawn_acquire(rack.clone(), claim("later"));
+    wait_until_queued(&both, "rack", "later").await;
     release(&db, "x").await;
-    let token = waiter.token().await;
-    assert_eq!(both.held("both", "nonce-both").await.unwrap(), Some(token));
+    let token = waiter.wait_for_token().await;
+    assert_eq!(both.held_token("both", "nonce-both").await.unwrap(), Some(token));
     for group in ["db", "rack"] {
         assert_eq!(holders(&both, group).await, ["both"]);
     }
-    assert!(later.waits());
-    let mark = bench.mark().await;
+    assert!(later.is_waiting());
+    let marker = bench.write_marker().await;
     release(&both, "both").await;
-    assert_ne!(bench.mark().await, mark);
-    later.token().await;
+    assert_ne!(bench.write_marker().await, marker);
+    later.wait_for_token().await;
     assert_eq!(holders(&both, "db").await, [""; 0]);
 }
 
@@ -94,19 +94,26 @@ pub async fn a_partial_holder_releases_its_slots_before_it_waits(bench: Bench) {
     let (rack, db) = (bench.store().in_groups(&["rack"]), bench.store().in_groups(&["db"]));
     let both = bench.store().in_groups(&["db", "rack"]);
     acquire(&both, "a").await;
-    db.admin(&AdminOp::Unlock("a".into())).await.unwrap();
-    assert_eq!(both.held("a", "nonce-a").await.unwrap(), None, "holding only some slots does not count as held");
+    db.apply_admin_op(&AdminOp::Unlock("a".into())).await.unwrap();
+    assert_eq!(
+        both.held_token("a", "nonce-a").await.unwrap(),
+        None,
+        "holding only some slots does not count as held"
+    );
     acquire(&db, "x").await;
-    let again = start(both.clone(), claim("a"));
+    let again = spawn_acquire(both.clone(), claim("a"));
     eventually("a releases its slot in rack", || async {
         holders(&rack, "rack").await.is_empty().then_some(())
     })
     .await;
-    assert!(again.waits());
+    assert!(again.is_waiting());
     release(&db, "x").await;
-    again.token().await;
-    db.admin(&AdminOp::Unlock("a".into())).await.unwrap();
-    assert!(both.leave("a", "nonce-a").await.unwrap().is_some(), "leaving reports the remaining slot");
+    again.wait_for_token().await;
+    db.apply_admin_op(&AdminOp::Unlock("a".into())).await.unwrap();
+    assert!(
+        both.leave_queues("a", "nonce-a").await.unwrap().is_some(),
+        "leaving reports the remaining slot"
+    );
     release(&both, "a").await;
     assert_eq!(holders(&both, "rack").await, [""; 0]);
 }
@@ -116,33 +123,33 @@ pub async fn the_settle_time_applies_to_every_released_group(bench: Bench) {
     acquire(&both, "a").await;
     both.release("a", "nonce-a", Duration::from_secs(2)).await.unwrap();
     assert!(view(&both, "db").await.settling && view(&both, "rack").await.settling);
-    let next = start(bench.store().in_groups(&["rack"]), claim("b"));
-    waits_in(&both, "rack", "b").await;
-    next.token().await;
+    let next = spawn_acquire(bench.store().in_groups(&["rack"]), claim("b"));
+    wait_until_queued(&both, "rack", "b").await;
+    next.wait_for_token().await;
     assert!(!view(&both, "rack").await.settling);
 }
 
 pub async fn a_timed_halt_expires(bench: Bench) {
     let lock = bench.store();
-    assert!(lock.admin(&halt_for(2)).await.unwrap().slots.halt.is_some());
-    let waiter = start(lock.clone(), claim("a"));
-    waits_in(&lock, "default", "a").await;
-    assert!(waiter.waits());
-    waiter.token().await;
+    assert!(lock.apply_admin_op(&halt_for(2)).await.unwrap().slots.halt.is_some());
+    let waiter = spawn_acquire(lock.clone(), claim("a"));
+    wait_until_queued(&lock, "default", "a").await;
+    assert!(waiter.is_waiting());
+    waiter.wait_for_token().await;
     assert_eq!(lock.view().await.unwrap().slots.halt, None);
     release(&lock, "a").await;
-    lock.admin(&halt_for(1)).await.unwrap();
+    lock.apply_admin_op(&halt_for(1)).await.unwrap();
     eventually("the halt expires", || async {
         lock.view().await.unwrap().slots.halt.is_none().then_some(())
     })
     .await;
-    let again = lock.admin(&halt_for(3600)).await.unwrap().slots.halt;
+    let again = lock.apply_admin_op(&halt_for(3600)).await.unwrap().slots.halt;
     let again = again.expect("an expired halt does not prevent a new one");
     let other = Halt { reason: "another".to_owned(), ..again.clone() };
-    assert!(lock.admin(&AdminOp::EndHalt(other)).await.unwrap().slots.halt.is_some());
-    assert_eq!(lock.admin(&AdminOp::EndHalt(again)).await.unwrap().slots.halt, None);
-    lock.admin(&halt_for(3600)).await.unwrap();
-    let halted = lock.admin(&AdminOp::Resume).await.unwrap();
+    assert!(lock.apply_admin_op(&AdminOp::EndHalt(other)).await.unwrap().slots.halt.is_some());
+    assert_eq!(lock.apply_admin_op(&AdminOp::EndHalt(again)).await.unwrap().slots.halt, None);
+    lock.apply_admin_op(&halt_for(3600)).await.unwrap();
+    let halted = lock.apply_admin_op(&AdminOp::Resume).await.unwrap();
     assert_eq!(halted.slots.halt, None);
     acquire(&lock, "a").await;
 }
@@ -150,44 +157,47 @@ pub async fn a_timed_halt_expires(bench: Bench) {
 pub async fn a_timed_halt_blocks_a_node_that_is_already_queued(bench: Bench) {
     let lock = bench.store();
     acquire(&lock, "x").await;
-    let head = start(lock.clone(), claim("a"));
-    waits_in(&lock, "default", "a").await;
-    lock.admin(&halt_for(3600)).await.unwrap();
+    let head = spawn_acquire(lock.clone(), claim("a"));
+    wait_until_queued(&lock, "default", "a").await;
+    lock.apply_admin_op(&halt_for(3600)).await.unwrap();
     release(&lock, "x").await;
-    let next = start(bench.store(), claim("b"));
-    waits_in(&lock, "default", "b").await;
+    let next = spawn_acquire(bench.store(), claim("b"));
+    wait_until_queued(&lock, "default", "b").await;
     let halted = lock.view().await.unwrap().slots;
     assert!(halted.halt.is_some() && halted.holders.is_empty(), "{halted:?}");
-    assert!(head.waits() && next.waits());
-    lock.admin(&AdminOp::Resume).await.unwrap();
-    head.token().await;
+    assert!(head.is_waiting() && next.is_waiting());
+    lock.apply_admin_op(&AdminOp::Resume).await.unwrap();
+    head.wait_for_token().await;
     release(&lock, "a").await;
-    next.token().await;
+    next.wait_for_token().await;
 }
 
 pub async fn the_history_lists_changes_in_order(bench: Bench) {
     let lock = bench.store();
     acquire(&lock, "a").await;
-    lock.admin(&AdminOp::SetMax(2)).await.unwrap();
-    lock.admin(&AdminOp::Lock(Holder { nonce: String::new(), ..claim("b") })).await.unwrap();
-    lock.admin(&AdminOp::Unlock("b".into())).await.unwrap();
-    lock.admin(&halt()).await.unwrap();
-    lock.admin(&AdminOp::Resume).await.unwrap();
+    lock.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
+    lock.apply_admin_op(&AdminOp::Lock(Holder { nonce: String::new(), ..claim("b") }))
+        .await
+        .unwrap();
+    lock.apply_admin_op(&AdminOp::Unlock("b".into())).await.unwrap();
+    lock.apply_admin_op(&halt()).await.unwrap();
+    lock.apply_admin_op(&AdminOp::Resume).await.unwrap();
     release(&lock, "a").await;
     release(&lock, "a").await;
     let history = lock.store.history("default").await.unwrap();
-    let told: Vec<_> = history.iter().map(|e| (e.what, e.node.as_str(), e.by.as_str())).collect();
+    let actual: Vec<_> =
+        history.iter().map(|e| (e.action, e.node.as_str(), e.by.as_str())).collect();
     let admin = "an admin on host-x";
     let expected = [
-        (What::Locked, "a", "host-a"),
-        (What::MaxSet, "", admin),
-        (What::LockedByHand, "b", admin),
-        (What::UnlockedByForce, "b", admin),
-        (What::Halted, "", admin),
-        (What::Resumed, "", admin),
-        (What::Unlocked, "a", "host-a"),
+        (HistoryAction::Locked, "a", "host-a"),
+        (HistoryAction::MaxSet, "", admin),
+        (HistoryAction::LockedByHand, "b", admin),
+        (HistoryAction::UnlockedByForce, "b", admin),
+        (HistoryAction::Halted, "", admin),
+        (HistoryAction::Resumed, "", admin),
+        (HistoryAction::Unlocked, "a", "host-a"),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(actual, expected);
     assert_eq!(history[3].name, "host-b");
     assert!(history[1..6].iter().all(|entry| entry.reason == "because"));
     assert_eq!(lock.store.history("other").await.unwrap(), []);
@@ -197,25 +207,29 @@ pub async fn the_overdue_mark_is_set_once_and_only_on_the_matching_holder(bench:
     let lock = bench.store();
     acquire(&lock, "a").await;
     let overdue = |nonce: &str| AdminOp::MarkOverdue { node: "a".into(), nonce: nonce.into() };
-    let mark = bench.mark().await;
-    lock.admin(&overdue("of another run")).await.unwrap();
-    assert_eq!(bench.mark().await, mark);
-    let marked = lock.admin(&overdue("nonce-a")).await.unwrap();
+    let marker = bench.write_marker().await;
+    lock.apply_admin_op(&overdue("of another run")).await.unwrap();
+    assert_eq!(bench.write_marker().await, marker);
+    let marked = lock.apply_admin_op(&overdue("nonce-a")).await.unwrap();
     assert!(marked.slots.holders[0].overdue);
-    let mark = bench.mark().await;
-    lock.admin(&overdue("nonce-a")).await.unwrap();
-    assert_eq!(bench.mark().await, mark);
-    let refused = lock.admin(&AdminOp::Lock(Holder { nonce: String::new(), ..claim("b") })).await;
+    let marker = bench.write_marker().await;
+    lock.apply_admin_op(&overdue("nonce-a")).await.unwrap();
+    assert_eq!(bench.write_marker().await, marker);
+    let refused =
+        lock.apply_admin_op(&AdminOp::Lock(Holder { nonce: String::new(), ..claim("b") })).await;
     assert!(matches!(refused, Err(StoreError::Refused(_))), "an overdue holder still counts");
     release(&lock, "a").await;
     acquire(&lock, "a").await;
-    assert!(!lock.view().await.unwrap().slots.holders[0].overdue, "a new acquisition is not overdue");
+    assert!(
+        !lock.view().await.unwrap().slots.holders[0].overdue,
+        "a new acquisition is not overdue"
+    );
 }
 
 pub async fn every_used_group_is_listed(bench: Bench) {
     let lock = bench.store();
     assert_eq!(lock.store.groups().await.unwrap(), [""; 0]);
     acquire(&lock.clone().in_groups(&["db", "rack"]), "a").await;
-    lock.admin(&AdminOp::SetMax(3)).await.unwrap();
+    lock.apply_admin_op(&AdminOp::SetMax(3)).await.unwrap();
     assert_eq!(lock.store.groups().await.unwrap(), ["db", "default", "rack"]);
 }

@@ -2,7 +2,7 @@
 
 use jiff::SignedDuration;
 use lockkeeper_core::lock::{
-    change::{AdminOp, Change},
+    change::{AdminOp, SemaphoreChange},
     semaphore::Halt,
 };
 use lockkeeper_host::clock;
@@ -12,53 +12,57 @@ use support::{
     wait::eventually,
 };
 
-use super::bench::{Bench, Lock, PREFIX, claim, etcd_store, start};
+use super::bench::{Bench, LockClient, PREFIX, claim, etcd_store, spawn_acquire};
 
 const SCRIPT: &str = "an admin on ci";
 const ADMIN: &str = "an admin on laptop";
 const HOUR: u64 = 3600;
 
-fn halt(by: &str, reason: &str, release: Option<&str>, for_secs: Option<u64>) -> Change {
+fn halt(by: &str, reason: &str, release: Option<&str>, for_secs: Option<u64>) -> SemaphoreChange {
     let (by, reason, since) = (by.to_owned(), reason.to_owned(), clock::wall());
     let expires = for_secs.map(|secs| since + SignedDuration::from_secs(secs.cast_signed()));
     let release = release.map(str::to_owned);
     let halt = Halt { reason: reason.clone(), by: by.clone(), since, release, expires };
-    Change { op: AdminOp::Halt { halt, for_secs }, by, reason }
+    SemaphoreChange { op: AdminOp::Halt { halt, for_secs }, by, reason }
 }
 
-fn failure(machine: &str) -> Change {
+fn failure(machine: &str) -> SemaphoreChange {
     halt(machine, machine, Some("plan"), None)
 }
 
-fn deploy(for_secs: Option<u64>) -> Change {
+fn deploy(for_secs: Option<u64>) -> SemaphoreChange {
     halt(SCRIPT, "deploy", None, for_secs)
 }
 
-fn sale(for_secs: Option<u64>) -> Change {
+fn sale(for_secs: Option<u64>) -> SemaphoreChange {
     halt(ADMIN, "sale", None, for_secs)
 }
 
-fn resume(by: &str) -> Change {
-    Change { op: AdminOp::Resume, by: by.to_owned(), reason: String::new() }
+fn resume(by: &str) -> SemaphoreChange {
+    SemaphoreChange { op: AdminOp::Resume, by: by.to_owned(), reason: String::new() }
 }
 
 /// Applies `changes` to a new group through the bench's own protocol, and returns a client of that
 /// group.
-async fn group_after(bench: &Bench, number: usize, changes: &[Change]) -> Lock {
+async fn group_with_changes(
+    bench: &Bench,
+    number: usize,
+    changes: &[SemaphoreChange],
+) -> LockClient {
     let lock = bench.store().in_groups(&[&format!("case-{number}")]);
     for change in changes {
-        lock.store.admin(&lock.groups[0], change).await.unwrap();
+        lock.store.apply_change(&lock.groups[0], change).await.unwrap();
     }
     lock
 }
 
-async fn reasons(lock: &Lock) -> Vec<String> {
+async fn halt_reasons(lock: &LockClient) -> Vec<String> {
     lock.view().await.unwrap().slots.halts().map(|halt| halt.reason.clone()).collect()
 }
 
 pub async fn each_resume_lifts_one_halt_and_failure_halts_last(bench: Bench) {
     let failed_reboot = || halt("web-1", "web-1", None, None);
-    let cases: [(Vec<Change>, &[&str]); 14] = [
+    let cases: [(Vec<SemaphoreChange>, &[&str]); 14] = [
         (vec![failure("web-1"), deploy(None), resume(SCRIPT)], &["web-1"]),
         (vec![deploy(None), failure("web-1"), resume(SCRIPT)], &["web-1"]),
         (vec![failure("web-1"), deploy(Some(HOUR)), resume(SCRIPT)], &["web-1"]),
@@ -76,13 +80,13 @@ pub async fn each_resume_lifts_one_halt_and_failure_halts_last(bench: Bench) {
         (vec![failure("web-1"), failure("web-2"), resume("web-1")], &["web-2"]),
     ];
     for (number, (changes, remaining)) in cases.into_iter().enumerate() {
-        let lock = group_after(&bench, number, &changes).await;
-        assert_eq!(reasons(&lock).await, remaining, "{changes:#?}");
+        let lock = group_with_changes(&bench, number, &changes).await;
+        assert_eq!(halt_reasons(&lock).await, remaining, "{changes:#?}");
     }
 }
 
 pub async fn each_time_limit_ends_only_its_own_halt(bench: Bench) {
-    let cases: [(Vec<Change>, &[&str]); 5] = [
+    let cases: [(Vec<SemaphoreChange>, &[&str]); 5] = [
         (vec![deploy(Some(1)), sale(Some(HOUR))], &["sale"]),
         (vec![sale(Some(HOUR)), deploy(Some(1))], &["sale"]),
         (vec![failure("web-1"), deploy(Some(1))], &["web-1"]),
@@ -92,20 +96,24 @@ pub async fn each_time_limit_ends_only_its_own_halt(bench: Bench) {
     ];
     let mut locks = Vec::new();
     for (number, (changes, _)) in cases.iter().enumerate() {
-        locks.push(group_after(&bench, number, changes).await);
+        locks.push(group_with_changes(&bench, number, changes).await);
     }
     for (lock, (changes, remaining)) in locks.iter().zip(&cases) {
         eventually("the short halt has expired", || async {
-            (!reasons(lock).await.contains(&"deploy".to_owned())).then_some(())
+            (!halt_reasons(lock).await.contains(&"deploy".to_owned())).then_some(())
         })
         .await;
-        assert_eq!(reasons(lock).await, *remaining, "{changes:#?}");
-        let mut waiter = start(lock.clone(), claim("a"));
+        assert_eq!(halt_reasons(lock).await, *remaining, "{changes:#?}");
+        let mut waiter = spawn_acquire(lock.clone(), claim("a"));
         if !remaining.is_empty() {
-            waiter.told("a sees the halt", |news| news.as_ref().ok()?.slots.halt.clone()).await;
-            lock.store.admin(&lock.groups[0], &resume(ADMIN)).await.unwrap();
+            waiter
+                .wait_for_update("a sees the halt", |update| {
+                    update.as_ref().ok()?.slots.halt.clone()
+                })
+                .await;
+            lock.store.apply_change(&lock.groups[0], &resume(ADMIN)).await.unwrap();
         }
-        waiter.token().await;
+        waiter.wait_for_token().await;
     }
 }
 
@@ -113,11 +121,12 @@ pub async fn each_time_limit_ends_only_its_own_halt(bench: Bench) {
 async fn a_resume_whose_reply_is_lost_lifts_one_halt() {
     let bench = Bench::etcd().await;
     let Bench::Etcd(cluster) = &bench else { panic!("not etcd") };
-    let lock = group_after(&bench, 0, &[failure("web-1"), deploy(None)]).await;
-    let proxy = Proxy::to(cluster.address(0), r#""what":"resumed""#, Fault::LoseReplies).await;
-    etcd_store(&[proxy.url()]).store.admin(&lock.groups[0], &resume(SCRIPT)).await.unwrap();
-    assert!(proxy.happened());
-    assert_eq!(reasons(&lock).await, ["web-1"]);
+    let lock = group_with_changes(&bench, 0, &[failure("web-1"), deploy(None)]).await;
+    let proxy =
+        Proxy::with_fault(cluster.address(0), r#""what":"resumed""#, Fault::LoseReplies).await;
+    etcd_store(&[proxy.url()]).store.apply_change(&lock.groups[0], &resume(SCRIPT)).await.unwrap();
+    assert!(proxy.has_fault_fired());
+    assert_eq!(halt_reasons(&lock).await, ["web-1"]);
 }
 
 /// Version 0.1 reads only the `halt` field and the `halt` key, and drops unknown fields when it
@@ -133,7 +142,7 @@ async fn version_0_1_sees_the_longest_halt_and_keeps_it_when_it_writes() {
         (vec![deploy(Some(600)), sale(Some(HOUR))], "sale"),
     ];
     for (number, (changes, longest)) in cases.into_iter().enumerate() {
-        let lock = group_after(&bench, number, &changes).await;
+        let lock = group_with_changes(&bench, number, &changes).await;
         let key = |name: &str| format!("{PREFIX}/groups/{}/{name}", lock.groups[0]);
         let stored = etcd.get(key("slots"), None).await.unwrap();
         let mut slots: Value = serde_json::from_slice(stored.kvs()[0].value()).unwrap();
@@ -146,6 +155,6 @@ async fn version_0_1_sees_the_longest_halt_and_keeps_it_when_it_writes() {
         let known = ["schema", "max", "holders", "halt"];
         slots.as_object_mut().unwrap().retain(|field, _| known.contains(&field.as_str()));
         etcd.put(key("slots"), slots.to_string(), None).await.unwrap();
-        assert_eq!(reasons(&lock).await, [longest]);
+        assert_eq!(halt_reasons(&lock).await, [longest]);
     }
 }

@@ -2,7 +2,7 @@
 
 use etcd_client::{Client, WatchOptions};
 use support::{
-    trace::{Admission, Rules, Trace, check, take, told},
+    trace::{Admission, Trace, TraceAssumptions, check, format_trace, record_events},
     wait::within,
 };
 
@@ -12,11 +12,11 @@ use super::bench::PREFIX;
 ///
 /// # Panics
 /// If the history violates an invariant of the lock.
-pub async fn replay(client: &mut Client) -> Vec<Admission> {
+pub async fn replay_history(client: &mut Client) -> Vec<Admission> {
     let trace = revisions(client).await;
-    match check(PREFIX, &trace, Rules::default()) {
-        Ok(sound) => sound.admissions,
-        Err(broken) => panic!("{broken:?}\n{}", told(&trace)),
+    match check(PREFIX, &trace, TraceAssumptions::default()) {
+        Ok(checked) => checked.admissions,
+        Err(violation) => panic!("{violation:?}\n{}", format_trace(&trace)),
     }
 }
 
@@ -28,9 +28,9 @@ async fn revisions(client: &mut Client) -> Trace {
     let mut stream = client.watch(PREFIX, Some(from_the_start)).await.unwrap();
     let mut found = Trace::new();
     while found.keys().next_back().is_none_or(|newest| *newest < last) {
-        let answer = within("history", stream.message()).await.unwrap().expect("history");
-        assert!(!answer.canceled(), "etcd cancelled the watch, so the history is unavailable");
-        take(&mut found, answer.events());
+        let response = within("history", stream.message()).await.unwrap().expect("history");
+        assert!(!response.canceled(), "etcd cancelled the watch, so the history is unavailable");
+        record_events(&mut found, response.events());
     }
     found
 }

@@ -14,34 +14,34 @@ use std::{
 
 use lockkeeper_core::lock::{
     change::AdminOp,
-    semaphore::{Holder, Refusal, SlotsView},
+    semaphore::{GroupView, Holder, SemaphoreRefusal},
 };
 use lockkeeper_lock::{NodeRecord, StoreError};
 use support::wait::within;
 use tokio::sync::Barrier;
 
-use super::bench::{Bench, Lock, Waiter, claim, halt, queue};
+use super::bench::{Bench, LockClient, Waiter, claim, enqueue, halt};
 
-const AT_ONCE: Duration = Duration::ZERO;
+const NO_SETTLE_TIME: Duration = Duration::ZERO;
 
-async fn acquire(store: &Lock, claim: &Holder) -> Result<i64, StoreError> {
+async fn acquire(store: &LockClient, claim: &Holder) -> Result<i64, StoreError> {
     within("acquire returns", store.acquire(claim, |_| {})).await
 }
 
-async fn release(store: &Lock, node: &str) {
-    store.release(node, &format!("nonce-{node}"), AT_ONCE).await.unwrap();
+async fn release(store: &LockClient, node: &str) {
+    store.release(node, &format!("nonce-{node}"), NO_SETTLE_TIME).await.unwrap();
 }
 
-fn holders(view: &SlotsView) -> Vec<&str> {
+fn holders(view: &GroupView) -> Vec<&str> {
     view.slots.holders.iter().map(|h| h.node.as_str()).collect()
 }
 
-fn waiters(view: &SlotsView) -> Vec<&str> {
+fn waiters(view: &GroupView) -> Vec<&str> {
     view.queue.iter().map(|t| t.node.as_str()).collect()
 }
 
 pub async fn holders_never_exceed_max(bench: Bench) {
-    bench.store().admin(&AdminOp::SetMax(2)).await.unwrap();
+    bench.store().apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
     let holding = Arc::new(AtomicUsize::new(0));
     let pair = Arc::new(Barrier::new(2));
     let mut tasks = tokio::task::JoinSet::new();
@@ -71,16 +71,16 @@ pub async fn first_come_first_served(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
     // Enqueue in an order that differs from the alphabetical one.
-    let mut line = Vec::new();
+    let mut queued = Vec::new();
     for node in ["c", "a", "d", "b"] {
-        line.push(queue(&bench, node).await);
+        queued.push(enqueue(&bench, node).await);
     }
     assert_eq!(waiters(&store.view().await.unwrap()), ["c", "a", "d", "b"]);
     release(&store, "x").await;
     let mut last_token = 0;
-    for waiter in line {
+    for waiter in queued {
         let node = waiter.node.clone();
-        let token = waiter.token().await;
+        let token = waiter.wait_for_token().await;
         assert!(token > last_token, "fencing tokens increase");
         last_token = token;
         assert_eq!(holders(&store.view().await.unwrap()), [node.as_str()]);
@@ -90,14 +90,14 @@ pub async fn first_come_first_served(bench: Bench) {
 
 pub async fn acquiring_again_returns_the_same_token(bench: Bench) {
     let store = bench.store();
-    assert_eq!(store.held("a", "nonce-a").await.unwrap(), None);
-    store.admin(&AdminOp::SetMax(2)).await.unwrap();
+    assert_eq!(store.held_token("a", "nonce-a").await.unwrap(), None);
+    store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
     let token = acquire(&store, &claim("a")).await.unwrap();
     acquire(&store, &claim("b")).await.unwrap();
-    store.admin(&halt()).await.unwrap();
+    store.apply_admin_op(&halt()).await.unwrap();
     assert_eq!(acquire(&bench.store(), &claim("a")).await.unwrap(), token);
-    assert_eq!(store.held("a", "nonce-a").await.unwrap(), Some(token));
-    assert_eq!(store.held("a", "other").await.unwrap(), None);
+    assert_eq!(store.held_token("a", "nonce-a").await.unwrap(), Some(token));
+    assert_eq!(store.held_token("a", "other").await.unwrap(), None);
     let view = store.view().await.unwrap();
     assert_eq!((holders(&view), waiters(&view)), (vec!["a", "b"], vec![]));
 }
@@ -107,153 +107,160 @@ pub async fn a_second_machine_with_the_same_node_id_is_refused(bench: Bench) {
     let clone = Holder { nonce: "other".into(), name: "host-clone".into(), ..claim("a") };
     acquire(&store, &claim("a")).await.unwrap();
     let refused = acquire(&bench.store(), &clone).await;
-    let Err(StoreError::Refused(Refusal::DuplicateNode { name, .. })) = refused else {
+    let Err(StoreError::Refused(SemaphoreRefusal::DuplicateNode { name, .. })) = refused else {
         panic!("{refused:?}")
     };
     assert_eq!(name, "host-a");
-    let b = queue(&bench, "b").await;
+    let b = enqueue(&bench, "b").await;
     let clone = Holder { nonce: "other".into(), ..claim("b") };
     let refused = acquire(&bench.store(), &clone).await;
-    assert!(matches!(refused, Err(StoreError::Refused(Refusal::DuplicateNode { .. }))));
+    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::DuplicateNode { .. }))));
     let view = store.view().await.unwrap();
     assert_eq!((holders(&view), waiters(&view)), (vec!["a"], vec!["b"]));
     release(&store, "a").await;
-    b.token().await;
+    b.wait_for_token().await;
 }
 
 pub async fn releasing_an_unheld_slot_writes_nothing(bench: Bench) {
     let store = bench.store();
     release(&store, "nobody").await;
     acquire(&store, &claim("a")).await.unwrap();
-    let mark = bench.mark().await;
+    let marker = bench.write_marker().await;
     let settle = Duration::from_secs(60);
     store.release("b", "nonce-b", settle).await.unwrap();
     store.release("a", "other", settle).await.unwrap();
-    assert_eq!(bench.mark().await, mark);
+    assert_eq!(bench.write_marker().await, marker);
     let view = store.view().await.unwrap();
     assert_eq!((holders(&view), view.settling), (vec!["a"], false));
     release(&store, "a").await;
-    assert_ne!(bench.mark().await, mark);
-    let mark = bench.mark().await;
+    assert_ne!(bench.write_marker().await, marker);
+    let marker = bench.write_marker().await;
     release(&store, "a").await;
-    assert_eq!(bench.mark().await, mark, "the second release finds nothing to do");
+    assert_eq!(bench.write_marker().await, marker, "the second release finds nothing to do");
 }
 
 pub async fn a_halted_group_admits_no_node_until_resumed(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
-    let mut first = queue(&bench, "b").await;
-    let second = queue(&bench, "a").await;
-    store.admin(&halt()).await.unwrap();
+    let mut first = enqueue(&bench, "b").await;
+    let second = enqueue(&bench, "a").await;
+    store.apply_admin_op(&halt()).await.unwrap();
     release(&store, "x").await;
-    let free_but_halted = |news: &Result<SlotsView, _>| match news {
+    let free_but_halted = |update: &Result<GroupView, _>| match update {
         Ok(view) if view.slots.holders.is_empty() => view.slots.halt.clone(),
         _ => None,
     };
-    let halt = first.told("b sees the halt", free_but_halted).await;
+    let halt = first.wait_for_update("b sees the halt", free_but_halted).await;
     assert_eq!(halt.reason, "web.service does not start");
-    assert!(first.waits() && second.waits());
+    assert!(first.is_waiting() && second.is_waiting());
     assert_eq!(holders(&store.view().await.unwrap()), [""; 0]);
-    assert_eq!(store.admin(&AdminOp::Resume).await.unwrap().slots.halt, None);
-    first.token().await;
-    assert!(second.waits());
+    assert_eq!(store.apply_admin_op(&AdminOp::Resume).await.unwrap().slots.halt, None);
+    first.wait_for_token().await;
+    assert!(second.is_waiting());
     release(&store, "b").await;
-    second.token().await;
+    second.wait_for_token().await;
 }
 
 pub async fn raising_max_admits_the_next_waiter_immediately(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
-    let next = queue(&bench, "a").await;
-    let refused = store.admin(&AdminOp::SetMax(0)).await;
-    assert!(matches!(refused, Err(StoreError::Refused(Refusal::BadMax))));
-    assert_eq!(store.admin(&AdminOp::SetMax(2)).await.unwrap().slots.max, 2);
-    next.token().await;
+    let next = enqueue(&bench, "a").await;
+    let refused = store.apply_admin_op(&AdminOp::SetMax(0)).await;
+    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::InvalidMax))));
+    assert_eq!(store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap().slots.max, 2);
+    next.wait_for_token().await;
     assert_eq!(holders(&store.view().await.unwrap()), ["a", "x"]);
 }
 
 pub async fn lowering_max_keeps_the_holders_and_admits_no_new_node(bench: Bench) {
     let store = bench.store();
-    store.admin(&AdminOp::SetMax(2)).await.unwrap();
+    store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
     acquire(&store, &claim("x")).await.unwrap();
     acquire(&store, &claim("y")).await.unwrap();
-    let lowered = store.admin(&AdminOp::SetMax(1)).await.unwrap();
+    let lowered = store.apply_admin_op(&AdminOp::SetMax(1)).await.unwrap();
     assert_eq!(holders(&lowered), ["x", "y"]);
-    let mut next = queue(&bench, "a").await;
+    let mut next = enqueue(&bench, "a").await;
     release(&store, "x").await;
-    next.told("a sees that x has released its slot", |news| {
-        news.as_ref().ok().filter(|view| holders(view) == ["y"]).map(|_| ())
+    next.wait_for_update("a sees that x has released its slot", |update| {
+        update.as_ref().ok().filter(|view| holders(view) == ["y"]).map(|_| ())
     })
     .await;
     assert_eq!(holders(&store.view().await.unwrap()), ["y"]);
     release(&store, "y").await;
-    next.token().await;
+    next.wait_for_token().await;
 }
 
 pub async fn releasing_after_a_forced_unlock_succeeds(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("a")).await.unwrap();
-    let next = queue(&bench, "b").await;
-    bench.store().admin(&AdminOp::Unlock("a".into())).await.unwrap();
-    next.token().await;
-    assert_eq!(store.held("a", "nonce-a").await.unwrap(), None);
-    let mark = bench.mark().await;
+    let next = enqueue(&bench, "b").await;
+    bench.store().apply_admin_op(&AdminOp::Unlock("a".into())).await.unwrap();
+    next.wait_for_token().await;
+    assert_eq!(store.held_token("a", "nonce-a").await.unwrap(), None);
+    let marker = bench.write_marker().await;
     release(&store, "a").await;
-    assert_eq!(bench.mark().await, mark);
+    assert_eq!(bench.write_marker().await, marker);
     assert_eq!(holders(&store.view().await.unwrap()), ["b"]);
 }
 
 pub async fn a_node_waits_for_a_manual_lock_on_its_id(bench: Bench) {
     let store = bench.store();
-    store.admin(&AdminOp::SetMax(2)).await.unwrap();
+    store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
     let by_hand = Holder { nonce: String::new(), reason: "new disk".into(), ..claim("a") };
-    store.admin(&AdminOp::Lock(by_hand.clone())).await.unwrap();
-    let waiter = queue(&bench, "a").await;
+    store.apply_admin_op(&AdminOp::Lock(by_hand.clone())).await.unwrap();
+    let waiter = enqueue(&bench, "a").await;
     release(&store, "a").await;
-    assert!(waiter.waits(), "the agent cannot release what an admin locked");
-    store.admin(&AdminOp::Unlock("a".into())).await.unwrap();
-    waiter.token().await;
-    let refused = store.admin(&AdminOp::Lock(by_hand)).await;
-    assert!(matches!(refused, Err(StoreError::Refused(Refusal::AlreadyHeld { .. }))));
+    assert!(waiter.is_waiting(), "the agent cannot release what an admin locked");
+    store.apply_admin_op(&AdminOp::Unlock("a".into())).await.unwrap();
+    waiter.wait_for_token().await;
+    let refused = store.apply_admin_op(&AdminOp::Lock(by_hand)).await;
+    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::AlreadyHeld { .. }))));
     acquire(&store, &claim("b")).await.unwrap();
     let third = Holder { nonce: String::new(), ..claim("c") };
-    let refused = store.admin(&AdminOp::Lock(third)).await;
-    assert!(matches!(refused, Err(StoreError::Refused(Refusal::Full { max: 2 }))));
+    let refused = store.apply_admin_op(&AdminOp::Lock(third)).await;
+    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::Full { max: 2 }))));
 }
 
 pub async fn a_redundant_admin_change_writes_nothing(bench: Bench) {
     let store = bench.store();
-    store.admin(&AdminOp::SetMax(3)).await.unwrap();
-    store.admin(&halt()).await.unwrap();
-    let mark = bench.mark().await;
+    store.apply_admin_op(&AdminOp::SetMax(3)).await.unwrap();
+    store.apply_admin_op(&halt()).await.unwrap();
+    let marker = bench.write_marker().await;
     for op in [AdminOp::SetMax(3), halt(), AdminOp::Unlock("nobody".into())] {
-        store.admin(&op).await.unwrap();
+        store.apply_admin_op(&op).await.unwrap();
     }
-    assert_eq!(bench.mark().await, mark);
+    assert_eq!(bench.write_marker().await, marker);
 }
 
 pub async fn a_waiter_that_leaves_does_not_block_the_queue(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
-    let first = queue(&bench, "a").await;
-    let second = queue(&bench, "b").await;
+    let first = enqueue(&bench, "a").await;
+    let second = enqueue(&bench, "b").await;
     first.task.abort();
     assert!(first.task.await.unwrap_err().is_cancelled());
-    assert_eq!(store.leave("a", "nonce-a").await.unwrap(), None);
+    assert_eq!(store.leave_queues("a", "nonce-a").await.unwrap(), None);
     assert_eq!(waiters(&store.view().await.unwrap()), ["b"]);
-    assert_eq!(store.leave("b", "other").await.unwrap(), None);
-    assert_eq!(waiters(&store.view().await.unwrap()), ["b"], "leaving with a wrong nonce has no effect");
+    assert_eq!(store.leave_queues("b", "other").await.unwrap(), None);
+    assert_eq!(
+        waiters(&store.view().await.unwrap()),
+        ["b"],
+        "leaving with a wrong nonce has no effect"
+    );
     release(&store, "x").await;
-    second.token().await;
-    assert!(store.leave("b", "nonce-b").await.unwrap().is_some(), "leaving reports the held slot");
+    second.wait_for_token().await;
+    assert!(
+        store.leave_queues("b", "nonce-b").await.unwrap().is_some(),
+        "leaving reports the held slot"
+    );
 }
 
 pub async fn a_cancelled_acquire_keeps_no_slot_after_leaving(bench: Bench) {
     let (store, other) = (bench.store(), bench.store());
     for polls in 1.. {
-        let admitted = drop_after(&store, &claim("a"), polls).await;
-        let held = store.leave("a", "nonce-a").await.unwrap();
-        assert_eq!(store.held("a", "nonce-a").await.unwrap(), held);
+        let admitted = cancel_acquire_after(&store, &claim("a"), polls).await;
+        let held = store.leave_queues("a", "nonce-a").await.unwrap();
+        assert_eq!(store.held_token("a", "nonce-a").await.unwrap(), held);
         assert!(held.is_some() || !admitted);
         release(&store, "a").await;
         // A leaked slot or ticket would block the next node.
@@ -268,14 +275,14 @@ pub async fn a_cancelled_acquire_keeps_no_slot_after_leaving(bench: Bench) {
 
 /// Polls an `acquire` future up to `polls` times, then drops it. Returns whether it had succeeded
 /// by then.
-async fn drop_after(store: &Lock, claim: &Holder, polls: usize) -> bool {
+async fn cancel_acquire_after(store: &LockClient, claim: &Holder, polls: usize) -> bool {
     let mut acquire = pin!(store.acquire(claim, |_| {}));
-    let mut left = polls;
+    let mut remaining = polls;
     let limited = std::future::poll_fn(|cx| {
-        left -= 1;
+        remaining -= 1;
         match acquire.as_mut().poll(cx) {
             Poll::Ready(token) => Poll::Ready(token.is_ok()),
-            Poll::Pending if left == 0 => Poll::Ready(false),
+            Poll::Pending if remaining == 0 => Poll::Ready(false),
             Poll::Pending => Poll::Pending,
         }
     });
@@ -285,21 +292,21 @@ async fn drop_after(store: &Lock, claim: &Holder, polls: usize) -> bool {
 pub async fn no_node_is_admitted_during_the_settle_time(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("a")).await.unwrap();
-    let next = queue(&bench, "b").await;
+    let next = enqueue(&bench, "b").await;
     store.release("a", "nonce-a", Duration::from_secs(1)).await.unwrap();
-    is_admitted_after_settling(&store, next).await;
+    assert_admitted_after_settling(&store, next).await;
 }
 
 /// Asserts that `next` is admitted only after the settle time. The slot must have just been
 /// released with a settle time.
-pub async fn is_admitted_after_settling(store: &Lock, mut next: Waiter) {
+pub async fn assert_admitted_after_settling(store: &LockClient, mut next: Waiter) {
     assert!(store.view().await.unwrap().settling);
-    next.told("b sees that the group settles", |news| {
-        news.as_ref().ok().filter(|view| view.settling && holders(view).is_empty()).map(|_| ())
+    next.wait_for_update("b sees that the group settles", |update| {
+        update.as_ref().ok().filter(|view| view.settling && holders(view).is_empty()).map(|_| ())
     })
     .await;
-    assert!(next.waits());
-    next.token().await;
+    assert!(next.is_waiting());
+    next.wait_for_token().await;
     assert!(!store.view().await.unwrap().settling);
 }
 

@@ -8,28 +8,28 @@ mod unattended;
 
 use std::time::Duration;
 
-use crate::fenced::{Authority, VALID};
+use crate::tls_etcd::{CertificateAuthority, VALID_YEAR};
 use lockkeeper_core::{
     lock::{
-        change::{AdminOp, Change},
-        history::What,
-        semaphore::{Holder, SlotsView},
+        change::{AdminOp, SemaphoreChange},
+        history::HistoryAction,
+        semaphore::{GroupView, Holder},
     },
-    migrate::{Source, plan},
+    migrate::{ForeignLockProgram, plan_lock_migration},
 };
 use lockkeeper_host::node;
 use lockkeeper_lock::{
     SlotStore,
-    etcd::{Access, EtcdStore},
+    etcd::{EtcdAccess, EtcdStore},
     fleetlock::wire,
 };
 use lockkeeper_rebootctl::migrate;
-use support::etcd::{Cluster, Fence};
+use support::etcd::{AccessOptions, Cluster};
 use tempfile::TempDir;
 use tokio::process::Command;
 
 const PREFIX: &str = "/lockkeeper/v1";
-const LOCKSMITH: &str = "coreos.com/updateengine/rebootlock";
+const LOCKSMITH_PREFIX: &str = "coreos.com/updateengine/rebootlock";
 const MACHINES: [&str; 2] =
     ["00112233445566778899aabbccddeeff", "1111111111114111a111111111111111"];
 
@@ -51,7 +51,7 @@ impl Fleet {
         Self { etcd, root }
     }
 
-    async fn both() -> Self {
+    async fn with_v2_api() -> Self {
         Self::new(&["--enable-v2"]).await
     }
 
@@ -66,19 +66,19 @@ impl Fleet {
 
     /// Creates a semaphore as locksmith does: through the v2 API, and only if the key does not
     /// exist.
-    async fn locksmith(&self, path: &str, value: &str) {
-        locksmith(&self.etcd.endpoints()[0], path, value).await;
+    async fn put_locksmith(&self, path: &str, value: &str) {
+        put_locksmith(&self.etcd.endpoints()[0], path, value).await;
     }
 
-    async fn airlock(&self, group: &str, value: &str) {
+    async fn put_airlock(&self, group: &str, value: &str) {
         let key = format!("com.coreos.airlock/groups/{group}/v1/semaphore");
         self.etcd.client().await.put(key, value, None).await.unwrap();
     }
 
     /// Returns all v2 keys and the v3 revision, so that a test can detect any write.
-    async fn print(&self) -> (String, i64) {
+    async fn snapshot(&self) -> (String, i64) {
         let url = format!("{}/v2/keys/?recursive=true&sorted=true", self.etcd.endpoints()[0]);
-        let body = http("GET", &url, "").await.split("\r\n\r\n").nth(1).unwrap().to_owned();
+        let body = send_form("GET", &url, "").await.split("\r\n\r\n").nth(1).unwrap().to_owned();
         (body, self.revision().await)
     }
 
@@ -88,33 +88,34 @@ impl Fleet {
     }
 
     fn store(&self) -> SlotStore {
-        let access = Access::open(&self.etcd.endpoints(), Duration::from_secs(5));
+        let access = EtcdAccess::insecure(&self.etcd.endpoints(), Duration::from_secs(5));
         SlotStore::Etcd(EtcdStore::new(&access, PREFIX))
     }
 
-    async fn view(&self, group: &str) -> SlotsView {
+    async fn view(&self, group: &str) -> GroupView {
         self.store().view(&[group.to_owned()]).await.unwrap().remove(group).unwrap()
     }
 
     async fn set_max(&self, group: &str, max: u32) {
-        let change = Change { op: AdminOp::SetMax(max), by: "alice".into(), reason: String::new() };
-        self.store().admin(group, &change).await.unwrap();
+        let change =
+            SemaphoreChange { op: AdminOp::SetMax(max), by: "alice".into(), reason: String::new() };
+        self.store().apply_change(group, &change).await.unwrap();
     }
 }
 
-async fn locksmith(endpoint: &str, path: &str, value: &str) {
-    let url = format!("{endpoint}/v2/keys/{LOCKSMITH}/{path}");
-    let form = format!("prevExist=false&value={}", escaped(value));
-    let answer = http("PUT", &url, &form).await;
-    assert!(answer.contains("\"action\":\"create\""), "{answer}");
+async fn put_locksmith(endpoint: &str, path: &str, value: &str) {
+    let url = format!("{endpoint}/v2/keys/{LOCKSMITH_PREFIX}/{path}");
+    let form = format!("prevExist=false&value={}", percent_encode(value));
+    let response = send_form("PUT", &url, &form).await;
+    assert!(response.contains("\"action\":\"create\""), "{response}");
 }
 
-fn escaped(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat()
 }
 
 /// Sends a form-encoded HTTP request, and returns the raw response with its headers.
-async fn http(method: &str, url: &str, form: &str) -> String {
+async fn send_form(method: &str, url: &str, form: &str) -> String {
     request(method, url, "Content-Type: application/x-www-form-urlencoded", form).await
 }
 
@@ -128,9 +129,9 @@ async fn request(method: &str, url: &str, head: &str, body: &str) -> String {
          Content-Length: {length}\r\n\r\n{body}"
     );
     stream.write_all(text.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 fn holder(node: &str) -> Holder {
@@ -142,18 +143,18 @@ fn holder(node: &str) -> Holder {
     }
 }
 
-fn held(max: usize, holders: &[&str]) -> String {
+fn locksmith_semaphore(max: usize, holders: &[&str]) -> String {
     let semaphore = max - holders.len();
     format!(r#"{{"semaphore":{semaphore},"max":{max},"holders":{holders:?}}}"#)
 }
 
 #[tokio::test]
-async fn locksmiths_lock_is_shown_carried_over_and_then_there_is_nothing_to_do() {
-    let fleet = Fleet::both().await;
-    fleet.locksmith("semaphore", &held(2, &MACHINES)).await;
-    fleet.locksmith("groups/db/semaphore", r#"{"semaphore":1,"max":1,"holders":null}"#).await;
-    let before = fleet.print().await;
-    let ids = MACHINES.map(|machine| node::id_of(machine).unwrap());
+async fn a_locksmith_lock_is_previewed_then_migrated_and_a_rerun_changes_nothing() {
+    let fleet = Fleet::with_v2_api().await;
+    fleet.put_locksmith("semaphore", &locksmith_semaphore(2, &MACHINES)).await;
+    fleet.put_locksmith("groups/db/semaphore", r#"{"semaphore":1,"max":1,"holders":null}"#).await;
+    let before = fleet.snapshot().await;
+    let ids = MACHINES.map(|machine| node::id_from_machine_id(machine).unwrap());
 
     let (code, dry) = fleet.migrate(&["locksmith", "--dry-run"]).await;
     let plan = format!(
@@ -162,48 +163,57 @@ async fn locksmiths_lock_is_shown_carried_over_and_then_there_is_nothing_to_do()
         ids[0], MACHINES[0], ids[1], MACHINES[1]
     );
     assert_eq!((code, dry), (0, plan.clone()));
-    assert_eq!(fleet.print().await, before, "a dry run changes nothing");
+    assert_eq!(fleet.snapshot().await, before, "a dry run changes nothing");
 
     assert_eq!(fleet.migrate(&["locksmith"]).await, (0, plan));
-    let after = fleet.print().await;
+    let after = fleet.snapshot().await;
     assert_eq!(after.0, before.0, "locksmith's keys are never written");
     let slots = fleet.view("default").await.slots;
     assert_eq!((slots.max, slots.holders.len()), (2, 2));
     for (id, machine) in ids.iter().zip(MACHINES) {
         let holder = slots.holder(id).unwrap();
-        assert!(holder.by_hand());
+        assert!(holder.is_manual());
         assert_eq!(holder.name, machine);
         assert_eq!(holder.reason, "held in locksmith when it was migrated");
     }
     let history = fleet.store().history("default").await.unwrap();
-    let what: Vec<_> = history.iter().map(|entry| entry.what).collect();
-    assert_eq!(what, [What::LockedByHand, What::MaxSet, What::LockedByHand]);
+    let actions: Vec<_> = history.iter().map(|entry| entry.action).collect();
+    assert_eq!(
+        actions,
+        [HistoryAction::LockedByHand, HistoryAction::MaxSet, HistoryAction::LockedByHand]
+    );
 
     let (code, again) = fleet.migrate(&["locksmith"]).await;
     assert_eq!(code, 0);
     assert!(again.contains("default:\n  nothing to do\n  has a slot already: "), "{again}");
-    assert_eq!(fleet.print().await, after, "the second run changes nothing");
+    assert_eq!(fleet.snapshot().await, after, "the second run changes nothing");
 }
 
 #[tokio::test]
-async fn a_holder_of_airlocks_gives_its_slot_back_at_the_hub() {
+async fn a_migrated_airlock_holder_can_release_its_slot_through_the_hub() {
     let fleet = Fleet::new(&[]).await;
-    fleet.airlock("default", r#"{"total_slots":3,"holders":["ab","cd"]}"#).await;
+    fleet.put_airlock("default", r#"{"total_slots":3,"holders":["ab","cd"]}"#).await;
     let (code, text) = fleet.migrate(&["airlock"]).await;
     let plan = "default (new):\n  max 1 -> 3\n  lock ab\n  lock cd\n";
     assert_eq!((code, text.as_str()), (0, plan));
     let settle = Duration::ZERO;
-    assert!(fleet.store().depart("default", "ab", wire::NONCE, settle).await.unwrap());
+    assert!(
+        fleet
+            .store()
+            .end_polled_claim("default", "ab", wire::FLEET_LOCK_NONCE, settle)
+            .await
+            .unwrap()
+    );
     let slots = fleet.view("default").await.slots;
     assert_eq!(slots.holders.iter().map(|h| h.node.as_str()).collect::<Vec<_>>(), ["cd"]);
 }
 
 #[tokio::test]
-async fn a_group_that_is_not_understood_stays_as_it_is_and_the_others_go_on() {
-    let fleet = Fleet::both().await;
-    fleet.locksmith("semaphore", "garbage").await;
-    fleet.locksmith("groups/web/semaphore", &held(1, &MACHINES[..1])).await;
-    fleet.locksmith("groups/my+group/semaphore", &held(1, &[])).await;
+async fn invalid_groups_are_skipped_and_the_others_migrated() {
+    let fleet = Fleet::with_v2_api().await;
+    fleet.put_locksmith("semaphore", "garbage").await;
+    fleet.put_locksmith("groups/web/semaphore", &locksmith_semaphore(1, &MACHINES[..1])).await;
+    fleet.put_locksmith("groups/my+group/semaphore", &locksmith_semaphore(1, &[])).await;
     let (code, text) = fleet.migrate(&["locksmith", "--json"]).await;
     assert_eq!(code, 1, "{text}");
     let document: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -217,40 +227,47 @@ async fn a_group_that_is_not_understood_stays_as_it_is_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn a_max_that_was_set_here_is_not_overruled() {
-    let fleet = Fleet::both().await;
+async fn an_explicitly_set_max_is_not_overridden() {
+    let fleet = Fleet::with_v2_api().await;
     fleet.set_max("default", 2).await;
     fleet.set_max("default", 1).await;
-    fleet.locksmith("semaphore", &held(3, &MACHINES[..1])).await;
-    let before = fleet.print().await;
+    fleet.put_locksmith("semaphore", &locksmith_semaphore(3, &MACHINES[..1])).await;
+    let before = fleet.snapshot().await;
     let (code, text) = fleet.migrate(&["locksmith"]).await;
     assert_eq!(code, 1);
     assert!(text.contains("max is 3 in locksmith, and was set to 1 here"), "{text}");
-    assert_eq!(fleet.print().await, before);
+    assert_eq!(fleet.snapshot().await, before);
     fleet.set_max("default", 3).await;
     assert_eq!(fleet.migrate(&["locksmith"]).await.0, 0);
     assert_eq!(fleet.view("default").await.slots.holders.len(), 1);
 }
 
 #[tokio::test]
-async fn who_is_quicker_stops_it_halfway_and_is_told_in_the_plan() {
+async fn a_concurrent_lock_stops_the_migration_halfway_and_is_reported() {
     let fleet = Fleet::new(&[]).await;
     fleet.set_max("default", 2).await;
-    fleet.airlock("default", r#"{"total_slots":2,"holders":["ab","cd"]}"#).await;
-    let access = Access::open(&fleet.etcd.endpoints(), Duration::from_secs(5));
-    let found =
-        Source::Airlock.read(&migrate::read(Source::Airlock, &access).await.unwrap(), |_| None);
+    fleet.put_airlock("default", r#"{"total_slots":2,"holders":["ab","cd"]}"#).await;
+    let access = EtcdAccess::insecure(&fleet.etcd.endpoints(), Duration::from_secs(5));
+    let found = ForeignLockProgram::Airlock.parse_semaphores(
+        &migrate::read_foreign_keys(ForeignLockProgram::Airlock, &access).await.unwrap(),
+        |_| None,
+    );
     let store = fleet.store();
-    let mut plan = plan(Source::Airlock, &found, &migrate::look(&store, &found).await.unwrap());
-    let quick = holder("xy");
-    let change = Change { op: AdminOp::Lock(quick), by: "bob".into(), reason: String::new() };
-    store.admin("default", &change).await.unwrap();
+    let mut plan = plan_lock_migration(
+        ForeignLockProgram::Airlock,
+        &found,
+        &migrate::read_local_groups(&store, &found).await.unwrap(),
+    );
+    let competitor = holder("xy");
+    let change =
+        SemaphoreChange { op: AdminOp::Lock(competitor), by: "bob".into(), reason: String::new() };
+    store.apply_change("default", &change).await.unwrap();
 
-    migrate::apply(&store, &mut plan, "alice").await.unwrap();
-    assert!(plan.refuses());
-    let said = plan.to_string();
-    assert!(said.starts_with("default: stopped halfway: "), "{said}");
-    assert!(said.ends_with("; run this again\n"), "{said}");
+    migrate::apply_migration(&store, &mut plan, "alice").await.unwrap();
+    assert!(plan.is_incomplete());
+    let summary = plan.to_string();
+    assert!(summary.starts_with("default: stopped halfway: "), "{summary}");
+    assert!(summary.ends_with("; run this again\n"), "{summary}");
     let holders = fleet.view("default").await.slots.holders;
     assert_eq!(holders.iter().map(|h| h.node.as_str()).collect::<Vec<_>>(), ["ab", "xy"]);
     let (code, again) = fleet.migrate(&["airlock"]).await;
@@ -259,18 +276,18 @@ async fn who_is_quicker_stops_it_halfway_and_is_told_in_the_plan() {
 }
 
 #[tokio::test]
-async fn one_group_is_carried_over_alone() {
-    let fleet = Fleet::both().await;
-    fleet.locksmith("semaphore", &held(2, &[])).await;
-    fleet.locksmith("groups/web/semaphore", &held(2, &[])).await;
-    let said = fleet.migrate(&["locksmith", "--group", "web"]).await;
-    assert_eq!(said, (0, "web (new):\n  max 1 -> 2\n".to_owned()));
+async fn a_single_group_can_be_migrated() {
+    let fleet = Fleet::with_v2_api().await;
+    fleet.put_locksmith("semaphore", &locksmith_semaphore(2, &[])).await;
+    fleet.put_locksmith("groups/web/semaphore", &locksmith_semaphore(2, &[])).await;
+    let output = fleet.migrate(&["locksmith", "--group", "web"]).await;
+    assert_eq!(output, (0, "web (new):\n  max 1 -> 2\n".to_owned()));
     assert_eq!(fleet.store().groups().await.unwrap(), ["web"]);
 }
 
 #[tokio::test]
-async fn without_a_lock_of_theirs_there_is_nothing_to_migrate() {
-    let fleet = Fleet::both().await;
+async fn without_a_source_lock_there_is_nothing_to_migrate() {
+    let fleet = Fleet::with_v2_api().await;
     for source in ["locksmith", "airlock"] {
         let text = format!("nothing to migrate: no semaphore of {source}'s\n");
         assert_eq!(fleet.migrate(&[source]).await, (0, text));
@@ -278,7 +295,7 @@ async fn without_a_lock_of_theirs_there_is_nothing_to_migrate() {
 }
 
 #[tokio::test]
-async fn an_etcd_without_the_old_api_is_told_from_one_without_a_lock() {
+async fn a_disabled_v2_api_is_distinguished_from_a_missing_lock() {
     let fleet = Fleet::new(&["--enable-v2=false"]).await;
     let before = fleet.revision().await;
     let (code, text) = fleet.migrate(&["locksmith"]).await;
@@ -288,8 +305,8 @@ async fn an_etcd_without_the_old_api_is_told_from_one_without_a_lock() {
 }
 
 #[tokio::test]
-async fn an_etcd_that_is_down_is_no_empty_lock() {
-    let mut fleet = Fleet::both().await;
+async fn an_unreachable_etcd_is_not_mistaken_for_an_empty_lock() {
+    let mut fleet = Fleet::with_v2_api().await;
     fleet.etcd.kill(0);
     for source in ["locksmith", "airlock"] {
         let (code, text) = fleet.migrate(&[source]).await;
@@ -299,8 +316,8 @@ async fn an_etcd_that_is_down_is_no_empty_lock() {
 }
 
 #[tokio::test]
-async fn a_machine_whose_lock_is_not_in_etcd_has_nowhere_to_carry_it() {
-    let fleet = Fleet::both().await;
+async fn migration_fails_if_the_machines_lock_is_not_in_etcd() {
+    let fleet = Fleet::with_v2_api().await;
     let file = fleet.root.path().join("etc/lockkeeper/lockkeeper.toml");
     std::fs::write(file, "strategy = \"reboot\"\n").unwrap();
     let (code, text) = fleet.migrate(&["locksmith"]).await;
@@ -309,37 +326,42 @@ async fn a_machine_whose_lock_is_not_in_etcd_has_nowhere_to_carry_it() {
 }
 
 #[tokio::test]
-async fn the_old_api_is_read_with_the_certificates_that_etcd_asks_for() {
-    let ca = Authority::new();
+async fn the_v2_api_is_read_with_client_certificates() {
+    let ca = CertificateAuthority::new();
     let path = |path: std::path::PathBuf| path.to_str().unwrap().to_owned();
-    let fence = |address: &str| {
-        let own = ca.issue(address, &[address], VALID);
-        let files =
-            [("cert-file", own.cert), ("key-file", own.key), ("trusted-ca-file", ca.file())];
+    let member_options = |address: &str| {
+        let server = ca.issue(address, &[address], VALID_YEAR);
+        let files = [
+            ("cert-file", server.cert),
+            ("key-file", server.key),
+            ("trusted-ca-file", ca.cert_file()),
+        ];
         let args = files.map(|(name, file)| format!("--{name}={}", path(file)));
         let args = args.into_iter().chain(["--client-cert-auth", "--enable-v2"].map(str::to_owned));
-        Fence { args: args.collect(), tls: true, door: false }
+        AccessOptions { args: args.collect(), tls: true, behind_proxy: false }
     };
-    let etcd = Cluster::fenced(1, fence).await;
-    locksmith(&etcd.side_doors()[0], "semaphore", &held(1, &[])).await;
-    let stranger = Access {
-        ca_file: Some(ca.file()),
-        ..Access::open(&etcd.endpoints(), Duration::from_secs(5))
+    let etcd = Cluster::start_restricted(1, member_options).await;
+    put_locksmith(&etcd.admin_urls()[0], "semaphore", &locksmith_semaphore(1, &[])).await;
+    let anonymous = EtcdAccess {
+        ca_file: Some(ca.cert_file()),
+        ..EtcdAccess::insecure(&etcd.endpoints(), Duration::from_secs(5))
     };
-    let certificates = ca.issue("alice", &[], VALID);
-    let known = crate::fenced::with_certificates(stranger.clone(), &certificates);
-    let values = migrate::read(Source::Locksmith, &known).await.unwrap();
-    assert_eq!(values.into_values().collect::<Vec<_>>(), [held(1, &[])]);
-    migrate::read(Source::Locksmith, &stranger).await.unwrap_err();
-    let unknown = Access { ca_file: None, ..stranger };
-    let error = migrate::read(Source::Locksmith, &unknown).await.unwrap_err();
+    let certificates = ca.issue("alice", &[], VALID_YEAR);
+    let authenticated = crate::tls_etcd::with_certificates(anonymous.clone(), &certificates);
+    let values =
+        migrate::read_foreign_keys(ForeignLockProgram::Locksmith, &authenticated).await.unwrap();
+    assert_eq!(values.into_values().collect::<Vec<_>>(), [locksmith_semaphore(1, &[])]);
+    migrate::read_foreign_keys(ForeignLockProgram::Locksmith, &anonymous).await.unwrap_err();
+    let without_ca = EtcdAccess { ca_file: None, ..anonymous };
+    let error =
+        migrate::read_foreign_keys(ForeignLockProgram::Locksmith, &without_ca).await.unwrap_err();
     assert!(error.to_string().contains("give --cacert"), "{error}");
 }
 
 #[tokio::test]
-async fn the_old_api_is_read_as_the_user_that_its_own_authentication_knows() {
-    let fleet = Fleet::both().await;
-    fleet.locksmith("semaphore", &held(1, &[])).await;
+async fn the_v2_api_is_read_with_v2_user_authentication() {
+    let fleet = Fleet::with_v2_api().await;
+    fleet.put_locksmith("semaphore", &locksmith_semaphore(1, &[])).await;
     let endpoint = &fleet.etcd.endpoints()[0];
     let root = r#"{"user":"root","password":"right"}"#;
     let role = r#"{"role":"guest","revoke":{"kv":{"read":["/*"],"write":["/*"]}}}"#;
@@ -348,16 +370,16 @@ async fn the_old_api_is_read_as_the_user_that_its_own_authentication_knows() {
     {
         let head = "Content-Type: application/json\r\nAuthorization: Basic cm9vdDpyaWdodA==";
         let url = format!("{endpoint}/v2/auth/{path}");
-        let answer = request("PUT", &url, head, body).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {answer}");
+        let response = request("PUT", &url, head, body).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {response}");
     }
     let file = fleet.root.path().join("password");
     let arguments = ["locksmith", "--user", "root", "--password-file", file.to_str().unwrap()];
-    for (password, code, words) in [("right\n", 0, "nothing to do"), ("wrong\n", 5, "user")] {
+    for (password, code, expected) in [("right\n", 0, "nothing to do"), ("wrong\n", 5, "user")] {
         std::fs::write(&file, password).unwrap();
         let (found, text) = fleet.migrate(&arguments).await;
         assert_eq!(found, code, "{text}");
-        assert!(text.contains(words), "{text}");
+        assert!(text.contains(expected), "{text}");
     }
     let (code, text) = fleet.migrate(&["locksmith"]).await;
     assert_eq!(code, 5, "{text}");

@@ -4,43 +4,52 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    lock::semaphore::{Halt, Holder, Slots, SlotsView},
-    migrate::{Here, Move, Source, plan},
+    lock::semaphore::{GroupSemaphore, GroupView, Halt, Holder},
+    migrate::{ForeignLockProgram, GroupMigration, LocalGroupState, plan_lock_migration},
 };
 use support::claims;
 
-const ROOT: &str = "/coreos.com/updateengine/rebootlock/semaphore";
+const DEFAULT_SEMAPHORE_KEY: &str = "/coreos.com/updateengine/rebootlock/semaphore";
 
 fn holder(node: &str) -> Holder {
     Holder { name: node.to_owned(), nonce: "n".to_owned(), ..claims::holder(node) }
 }
 
-fn here(max: u32, holders: &[&str], max_set: bool) -> Here {
+fn existing_group(max: u32, holders: &[&str], max_set: bool) -> LocalGroupState {
     let holders = holders.iter().map(|node| holder(node)).collect();
-    let slots = Slots { max, holders, ..Slots::default() };
-    Here { known: true, view: SlotsView { slots, ..SlotsView::default() }, max_set }
+    let slots = GroupSemaphore { max, holders, ..GroupSemaphore::default() };
+    LocalGroupState {
+        exists: true,
+        view: GroupView { slots, ..GroupView::default() },
+        max_set_manually: max_set,
+    }
 }
 
-fn halted() -> Here {
-    let mut here = here(1, &[], false);
+fn halted_group() -> LocalGroupState {
+    let mut existing = existing_group(1, &[], false);
     let since = Timestamp::UNIX_EPOCH;
     let (reason, by) = ("bad release".into(), "web-1".into());
-    here.view.slots.halt = Some(Halt { reason, by, since, release: None, expires: None });
-    here
+    existing.view.slots.halt = Some(Halt { reason, by, since, release: None, expires: None });
+    existing
 }
 
 /// Plans the migration of one group. Returns whether the plan refuses the group, and the plan as
 /// text.
-fn said(source: Source, key: &str, value: &str, here: Here) -> (bool, String) {
+fn plan_group(
+    source: ForeignLockProgram,
+    key: &str,
+    value: &str,
+    existing: LocalGroupState,
+) -> (bool, String) {
     let values = BTreeMap::from([(key.to_owned(), value.to_owned())]);
-    let found = source.read(&values, |id| (id == "M").then(|| "ours".to_owned()));
+    let found = source.parse_semaphores(&values, |id| (id == "M").then(|| "ours".to_owned()));
     let group = found.keys().next().unwrap().clone();
-    let plan = plan(source, &found, &BTreeMap::from([(group, here)]));
-    (plan.refuses(), plan.to_string())
+    let plan = plan_lock_migration(source, &found, &BTreeMap::from([(group, existing)]));
+    (plan.is_incomplete(), plan.to_string())
 }
 
 #[test]
-fn values_that_are_not_understood_are_refused() {
+fn invalid_semaphore_values_are_refused() {
     for (value, why) in [
         ("", "not a semaphore of locksmith's"),
         ("[]", "not a semaphore of locksmith's"),
@@ -56,57 +65,91 @@ fn values_that_are_not_understood_are_refused() {
         (r#"{"semaphore":0,"max":2,"holders":["a","a"]}"#, "a holds two slots"),
         (r#"{"semaphore":0,"max":2,"holders":["M","ours"]}"#, "ours holds two slots"),
     ] {
-        let (refused, text) = said(Source::Locksmith, ROOT, value, Here::default());
+        let (refused, text) = plan_group(
+            ForeignLockProgram::Locksmith,
+            DEFAULT_SEMAPHORE_KEY,
+            value,
+            LocalGroupState::default(),
+        );
         assert!(refused && text.contains(why), "{value}: {text}");
         assert!(text.contains("nothing is changed"), "{text}");
     }
 }
 
 #[test]
-fn keys_that_are_no_groups_here_are_refused() {
+fn keys_that_map_to_no_valid_group_are_refused() {
     let locksmith = "/coreos.com/updateengine/rebootlock/";
     for (source, key, why) in [
-        (Source::Locksmith, format!("{locksmith}groups/a_b/semaphore"), "name of a group here"),
-        (Source::Locksmith, format!("{locksmith}groups/a%2Fb/semaphore"), "name of a group here"),
-        (Source::Locksmith, format!("{locksmith}holders/a"), "not a key of a semaphore"),
         (
-            Source::Locksmith,
+            ForeignLockProgram::Locksmith,
+            format!("{locksmith}groups/a_b/semaphore"),
+            "name of a group here",
+        ),
+        (
+            ForeignLockProgram::Locksmith,
+            format!("{locksmith}groups/a%2Fb/semaphore"),
+            "name of a group here",
+        ),
+        (
+            ForeignLockProgram::Locksmith,
+            format!("{locksmith}holders/a"),
+            "not a key of a semaphore",
+        ),
+        (
+            ForeignLockProgram::Locksmith,
             format!("{locksmith}groups/etcd-members/semaphore"),
             "of lockkeeper's own",
         ),
-        (Source::Airlock, "com.coreos.airlock/groups/a/v2/semaphore".to_owned(), "not a key"),
-        (Source::Airlock, "com.coreos.airlock/groups//v1/semaphore".to_owned(), "not a key"),
+        (
+            ForeignLockProgram::Airlock,
+            "com.coreos.airlock/groups/a/v2/semaphore".to_owned(),
+            "not a key",
+        ),
+        (
+            ForeignLockProgram::Airlock,
+            "com.coreos.airlock/groups//v1/semaphore".to_owned(),
+            "not a key",
+        ),
     ] {
         let value = r#"{"semaphore":1,"max":1,"holders":[]}"#;
-        let (refused, text) = said(source, &key, value, Here::default());
+        let (refused, text) = plan_group(source, &key, value, LocalGroupState::default());
         assert!(refused && text.contains(why), "{key}: {text}");
     }
 }
 
 #[test]
-fn a_group_is_carried_over_as_it_fits_to_what_is_here() {
+fn the_plan_depends_on_the_existing_group() {
     let two = r#"{"semaphore":1,"max":3,"holders":["M","b"]}"#;
-    for (here, refused, words) in [
+    for (existing, refused, expected) in [
         (
-            Here::default(),
+            LocalGroupState::default(),
             false,
             "default (new):\n  max 1 -> 3\n  lock ours (machine M)\n  lock b\n",
         ),
-        (here(1, &[], false), false, "default:\n  max 1 -> 3\n  lock ours (machine M)\n  lock b\n"),
-        (here(3, &["x"], true), false, "default:\n  lock ours (machine M)\n  lock b\n"),
         (
-            here(3, &["ours"], true),
+            existing_group(1, &[], false),
+            false,
+            "default:\n  max 1 -> 3\n  lock ours (machine M)\n  lock b\n",
+        ),
+        (existing_group(3, &["x"], true), false, "default:\n  lock ours (machine M)\n  lock b\n"),
+        (
+            existing_group(3, &["ours"], true),
             false,
             "default:\n  lock b\n  has a slot already: ours (machine M)\n",
         ),
-        (here(1, &[], true), true, "was set to 1 here"),
-        (here(2, &[], false), true, "was set to 2 here: make them equal (`rebootctl set-max 3"),
-        (here(3, &["x", "y"], true), true, "4 would hold a slot together"),
-        (halted(), true, "halted here by web-1: bad release"),
+        (existing_group(1, &[], true), true, "was set to 1 here"),
+        (
+            existing_group(2, &[], false),
+            true,
+            "was set to 2 here: make them equal (`rebootctl set-max 3",
+        ),
+        (existing_group(3, &["x", "y"], true), true, "4 would hold a slot together"),
+        (halted_group(), true, "halted here by web-1: bad release"),
     ] {
-        let (was, text) = said(Source::Locksmith, ROOT, two, here);
-        assert_eq!(was, refused, "{text}");
-        assert!(if refused { text.contains(words) } else { text == words }, "{text}");
+        let (was_refused, text) =
+            plan_group(ForeignLockProgram::Locksmith, DEFAULT_SEMAPHORE_KEY, two, existing);
+        assert_eq!(was_refused, refused, "{text}");
+        assert!(if refused { text.contains(expected) } else { text == expected }, "{text}");
     }
 }
 
@@ -114,10 +157,13 @@ fn a_group_is_carried_over_as_it_fits_to_what_is_here() {
 fn two_semaphores_for_one_group_are_refused() {
     let named = "/coreos.com/updateengine/rebootlock/groups/default/semaphore";
     let value = r#"{"semaphore":1,"max":1,"holders":null}"#.to_owned();
-    let values = BTreeMap::from([(ROOT.to_owned(), value.clone()), (named.to_owned(), value)]);
-    let found = Source::Locksmith.read(&values, |_| None);
-    let plan = plan(Source::Locksmith, &found, &BTreeMap::new());
-    let Move::Refused(why) = &plan.groups["default"] else { panic!("{plan}") };
+    let values = BTreeMap::from([
+        (DEFAULT_SEMAPHORE_KEY.to_owned(), value.clone()),
+        (named.to_owned(), value),
+    ]);
+    let found = ForeignLockProgram::Locksmith.parse_semaphores(&values, |_| None);
+    let plan = plan_lock_migration(ForeignLockProgram::Locksmith, &found, &BTreeMap::new());
+    let GroupMigration::Refused(why) = &plan.groups["default"] else { panic!("{plan}") };
     assert_eq!(why, "two semaphores would become the group \"default\"");
 }
 
@@ -125,8 +171,9 @@ fn two_semaphores_for_one_group_are_refused() {
 fn slots_that_fit_are_taken_before_max_is_raised() {
     let value = r#"{"total_slots":3,"holders":["a","b"]}"#.to_owned();
     let key = "com.coreos.airlock/groups/default/v1/semaphore".to_owned();
-    let found = Source::Airlock.read(&BTreeMap::from([(key, value)]), |_| None);
-    let none = plan(Source::Airlock, &found, &BTreeMap::new());
-    let Move::Go(changes) = &none.groups["default"] else { panic!("{none}") };
-    assert_eq!((changes.take.len(), changes.first), (2, 1));
+    let found =
+        ForeignLockProgram::Airlock.parse_semaphores(&BTreeMap::from([(key, value)]), |_| None);
+    let none = plan_lock_migration(ForeignLockProgram::Airlock, &found, &BTreeMap::new());
+    let GroupMigration::Go(changes) = &none.groups["default"] else { panic!("{none}") };
+    assert_eq!((changes.take.len(), changes.locks_before_max_change), (2, 1));
 }

@@ -3,8 +3,10 @@
 
 use std::{fs, path::PathBuf, process::Output};
 
-use lockkeeper_config::settings::{Battery, Metered, OldKernels, Settings, Strategy, Users};
-use lockkeeper_core::packages::choice::{Candidate, Distribution, Release, Rules};
+use lockkeeper_config::settings::{
+    BatteryPolicy, LoggedInUsersPolicy, MeteredPolicy, OldKernelPolicy, Settings, Strategy,
+};
+use lockkeeper_core::packages::choice::{ArchiveRelease, Candidate, Distribution, SelectionRules};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -39,8 +41,8 @@ const SHIPPED: [(&str, [&str; 2], &str); 4] = [
 ];
 
 const DROP_IN: &str = "etc/lockkeeper/conf.d/20-unattended-upgrades.toml";
-const SWITCH: &str = "etc/apt/apt.conf.d/99lockkeeper";
-const REBOOTS: &str = "Unattended-Upgrade::Automatic-Reboot \"true\";\n";
+const SWITCH_OVER_FILE: &str = "etc/apt/apt.conf.d/99lockkeeper";
+const AUTOMATIC_REBOOT: &str = "Unattended-Upgrade::Automatic-Reboot \"true\";\n";
 
 /// A temporary root directory with unattended-upgrades. apt is set up to read only files below that
 /// root.
@@ -49,16 +51,16 @@ pub struct Machine(TempDir);
 impl Machine {
     /// Creates a machine with Debian 12's defaults, and `extra_options` in a local apt
     /// configuration file.
-    pub fn new(more: &str) -> Self {
-        Self::of(SHIPPED[0].1, more)
+    pub fn new(extra_options: &str) -> Self {
+        Self::with_shipped_config(SHIPPED[0].1, extra_options)
     }
 
-    fn of(shipped: [&str; 2], more: &str) -> Self {
+    fn with_shipped_config(shipped: [&str; 2], extra_options: &str) -> Self {
         let machine = Self::empty();
         machine.write("usr/bin/unattended-upgrade", "");
         machine.write("etc/apt/apt.conf.d/50unattended-upgrades", shipped[0]);
         machine.write("etc/apt/apt.conf.d/20auto-upgrades", shipped[1]);
-        machine.write("etc/apt/apt.conf.d/52unattended-upgrades-local", more);
+        machine.write("etc/apt/apt.conf.d/52unattended-upgrades-local", extra_options);
         machine
     }
 
@@ -98,7 +100,7 @@ impl Machine {
         (status.code().unwrap(), text)
     }
 
-    fn document(&self, arguments: &[&str]) -> (i32, Value) {
+    fn migrate_json(&self, arguments: &[&str]) -> (i32, Value) {
         let (code, text) = self.migrate(&[arguments, &["--json"]].concat());
         (code, serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}")))
     }
@@ -113,21 +115,21 @@ impl Machine {
 
     /// Returns the value of an option as `apt-config shell` prints it.
     #[expect(clippy::disallowed_methods, reason = "runs the real apt-config")]
-    fn apt_says(&self, option: &str) -> String {
-        let mut ask = std::process::Command::new("apt-config");
-        ask.args(["shell", "IT", option]).env("APT_CONFIG", self.apt_config());
-        String::from_utf8(ask.output().unwrap().stdout).unwrap().trim().to_owned()
+    fn apt_option(&self, option: &str) -> String {
+        let mut command = std::process::Command::new("apt-config");
+        command.args(["shell", "IT", option]).env("APT_CONFIG", self.apt_config());
+        String::from_utf8(command.output().unwrap().stdout).unwrap().trim().to_owned()
     }
 }
 
-fn left(document: &Value) -> Vec<&str> {
+fn unmigrated_options(document: &Value) -> Vec<&str> {
     let left = document["left"].as_array().unwrap();
     left.iter().map(|left| left["option"].as_str().unwrap()).collect()
 }
 
 /// Returns the Release metadata of an apt archive.
-fn archive(origin: &str, suite: &str, codename: &str, label: &str) -> Release {
-    Release {
+fn archive(origin: &str, suite: &str, codename: &str, label: &str) -> ArchiveRelease {
+    ArchiveRelease {
         origin: origin.into(),
         label: label.into(),
         suite: suite.into(),
@@ -140,31 +142,32 @@ fn archive(origin: &str, suite: &str, codename: &str, label: &str) -> Release {
 
 /// Returns sample archives for `release`, each with whether unattended-upgrades installs from it by
 /// default.
-fn archives(release: &str) -> Vec<(Release, bool)> {
+fn archives(release: &str) -> Vec<(ArchiveRelease, bool)> {
     let debian = |name: &str| {
-        let of = |suffix: &str, label| {
+        let official = |suffix: &str, label| {
             archive("Debian", &format!("stable{suffix}"), &format!("{name}{suffix}"), label)
         };
         vec![
-            (of("", "Debian"), true),
-            (of("-security", "Debian-Security"), true),
-            (of("-updates", "Debian"), false),
-            (of("-proposed-updates", "Debian"), false),
+            (official("", "Debian"), true),
+            (official("-security", "Debian-Security"), true),
+            (official("-updates", "Debian"), false),
+            (official("-proposed-updates", "Debian"), false),
             (archive("Debian", "testing", "forky", "Debian"), false),
             (archive("Debian Backports", "x", &format!("{name}-backports"), "x"), false),
             (archive("Docker", name, "", "Docker CE"), false),
         ]
     };
     let ubuntu = |name: &str| {
-        let of = |origin, suffix: &str| archive(origin, &format!("{name}{suffix}"), name, "Ubuntu");
+        let official =
+            |origin, suffix: &str| archive(origin, &format!("{name}{suffix}"), name, "Ubuntu");
         vec![
-            (of("Ubuntu", ""), true),
-            (of("Ubuntu", "-security"), true),
-            (of("UbuntuESMApps", "-apps-security"), true),
-            (of("UbuntuESM", "-infra-security"), true),
-            (of("Ubuntu", "-updates"), false),
-            (of("Ubuntu", "-proposed"), false),
-            (of("Ubuntu", "-backports"), false),
+            (official("Ubuntu", ""), true),
+            (official("Ubuntu", "-security"), true),
+            (official("UbuntuESMApps", "-apps-security"), true),
+            (official("UbuntuESM", "-infra-security"), true),
+            (official("Ubuntu", "-updates"), false),
+            (official("Ubuntu", "-proposed"), false),
+            (official("Ubuntu", "-backports"), false),
             (archive("Docker", name, "", "Docker CE"), false),
         ]
     };
@@ -177,20 +180,21 @@ fn archives(release: &str) -> Vec<(Release, bool)> {
 }
 
 #[test]
-fn as_shipped_the_same_archives_are_taken_on_every_release() {
+fn default_configurations_migrate_to_the_same_archives_on_every_release() {
     for (release, shipped, os) in SHIPPED {
-        let machine = Machine::of(shipped, "");
+        let machine = Machine::with_shipped_config(shipped, "");
         let (code, text) = machine.migrate(&[]);
         assert_eq!(code, 0, "{text}");
         let toml = machine.drop_in().unwrap();
         let settings = machine.settings();
         assert_eq!(settings.strategy, Strategy::Off, "automatic reboots were not enabled");
-        let rules = Rules::of(&settings.packages.origins, Distribution::parse(os)).unwrap();
+        let rules =
+            SelectionRules::new(&settings.packages.origins, Distribution::parse(os)).unwrap();
         for (archive, taken) in archives(release) {
             let releases = std::slice::from_ref(&archive);
             let package =
                 Candidate { name: "a", arch: "all", version: "1", is_new: false, releases };
-            assert_eq!(rules.objection(package).is_none(), taken, "{release}: {archive:?}");
+            assert_eq!(rules.keep_back_reason(package).is_none(), taken, "{release}: {archive:?}");
         }
         assert_eq!(machine.migrate(&[]).0, 0, "a rerun accepts the existing drop-in");
         assert_eq!(machine.drop_in().unwrap(), toml);
@@ -200,39 +204,50 @@ fn as_shipped_the_same_archives_are_taken_on_every_release() {
 }
 
 #[test]
-fn a_dry_run_shows_the_same_and_writes_nothing() {
-    let machine = Machine::new(REBOOTS);
+fn a_dry_run_shows_the_changes_and_writes_nothing() {
+    let machine = Machine::new(AUTOMATIC_REBOOT);
     let (code, text) = machine.migrate(&["--dry-run", "--switch-over"]);
     assert_eq!(code, 0, "{text}");
     assert!(text.contains("toml would be written") && text.contains("o=Debian"), "{text}");
     assert!(text.contains("99lockkeeper would be written"), "{text}");
     assert!(!machine.path("etc/lockkeeper").exists());
-    assert!(!machine.path(SWITCH).exists());
+    assert!(!machine.path(SWITCH_OVER_FILE).exists());
 }
 
 #[test]
-fn everything_arrives_and_the_rest_is_listed() {
-    let more = "Unattended-Upgrade::Package-Blacklist { \"linux-\"; \"(lib)?xen(store)?\"; };\n\
+fn supported_options_are_migrated_and_the_rest_listed() {
+    let extra_options = "Unattended-Upgrade::Package-Blacklist { \"linux-\"; \"(lib)?xen(store)?\"; };\n\
                 Unattended-Upgrade::Package-Whitelist { \"libstdc\\+\\+6$\"; \"linux\"; \"xen\"; };\n\
                 Unattended-Upgrade::Automatic-Reboot-Time \"03:30\";\n\
                 Unattended-Upgrade::Update-Days { \"Mon\"; \"Fri\"; };\n\
                 Unattended-Upgrade::Mail \"root\";\n\
                 Unattended-Upgrade::Something-New \"7\";\n\
                 Unattended-Upgrade::Remove-Unused-Kernel-Packages \"false\";\n";
-    let machine = Machine::new(&format!("{REBOOTS}{more}"));
-    let (code, document) = machine.document(&[]);
+    let machine = Machine::new(&format!("{AUTOMATIC_REBOOT}{extra_options}"));
+    let (code, document) = machine.migrate_json(&[]);
     assert_eq!(code, 0, "{document}");
-    let left = left(&document);
+    let unmigrated = unmigrated_options(&document);
     for option in ["Something-New \"7\"", "Remove-New-Unused-Dependencies \"true\" (its default)"] {
-        assert!(left.contains(&format!("Unattended-Upgrade::{option}").as_str()), "{left:?}");
+        assert!(
+            unmigrated.contains(&format!("Unattended-Upgrade::{option}").as_str()),
+            "{unmigrated:?}"
+        );
     }
     assert_eq!(document["still_on"], true);
     let settings = machine.settings();
     assert_eq!(settings.strategy, Strategy::Reboot);
-    assert_eq!(settings.blockers.battery, Battery::Wait, "the default of unattended-upgrades");
-    assert_eq!(settings.download.on_metered, Metered::Wait, "the default of unattended-upgrades");
+    assert_eq!(
+        settings.blockers.battery,
+        BatteryPolicy::Wait,
+        "the default of unattended-upgrades"
+    );
+    assert_eq!(
+        settings.download.on_metered,
+        MeteredPolicy::Wait,
+        "the default of unattended-upgrades"
+    );
     assert_eq!(settings.notify.mail_to, ["root"]);
-    assert_eq!(settings.packages.old_kernels, OldKernels::Keep);
+    assert_eq!(settings.packages.old_kernels, OldKernelPolicy::Keep);
     assert_eq!(settings.packages.deny, ["linux-*", "libxen*", "xen*"]);
     assert_eq!(settings.packages.allow, ["libstdc++6", "linux*", "xen*"]);
     let window = &settings.schedule.windows[0];
@@ -241,10 +256,10 @@ fn everything_arrives_and_the_rest_is_listed() {
 }
 
 #[test]
-fn what_cannot_be_said_and_would_update_more_is_to_be_settled_first() {
-    let more = "Unattended-Upgrade::Package-Blacklist { \"(?!linux)\"; };\n\
+fn an_untranslatable_restriction_blocks_the_migration_until_resolved() {
+    let extra_options = "Unattended-Upgrade::Package-Blacklist { \"(?!linux)\"; };\n\
                 Unattended-Upgrade::Automatic-Reboot-WithUsers \"false\";\n";
-    let machine = Machine::new(&format!("{REBOOTS}{more}"));
+    let machine = Machine::new(&format!("{AUTOMATIC_REBOOT}{extra_options}"));
     let (code, text) = machine.migrate(&["--switch-over"]);
     assert_eq!(code, 1, "{text}");
     let nothing = "Nothing is written before you have settled, in /etc/lockkeeper:\n  \
@@ -252,20 +267,20 @@ fn what_cannot_be_said_and_would_update_more_is_to_be_settled_first() {
     assert!(text.starts_with(nothing), "{text}");
     assert!(text.contains("Not switched over: first the above must be settled."), "{text}");
     assert_eq!(machine.drop_in(), None);
-    assert!(!machine.path(SWITCH).exists());
+    assert!(!machine.path(SWITCH_OVER_FILE).exists());
 
     machine.configure("[packages]\ndeny = [\"a*\"]\n");
-    let (code, document) = machine.document(&["--switch-over"]);
+    let (code, document) = machine.migrate_json(&["--switch-over"]);
     assert_eq!(code, 0, "{document}");
     assert_eq!(machine.settings().strategy, Strategy::Reboot);
-    assert_eq!(machine.settings().blockers.users, Users::Wait);
+    assert_eq!(machine.settings().blockers.users, LoggedInUsersPolicy::Wait);
     assert_eq!(machine.settings().packages.deny, ["a*"]);
-    assert!(machine.path(SWITCH).exists());
+    assert!(machine.path(SWITCH_OVER_FILE).exists());
 }
 
 #[test]
-fn what_the_administrator_has_set_is_not_overruled() {
-    let machine = Machine::new(REBOOTS);
+fn the_administrators_settings_are_not_overridden() {
+    let machine = Machine::new(AUTOMATIC_REBOOT);
     machine.configure("strategy = \"off\"\npackages.origins = \"security\"\n");
     let (code, text) = machine.migrate(&[]);
     assert_eq!(code, 0, "{text}");
@@ -283,7 +298,7 @@ fn what_the_administrator_has_set_is_not_overruled() {
 }
 
 #[test]
-fn what_would_not_load_is_not_written() {
+fn a_drop_in_that_would_not_load_is_not_written() {
     let machine = Machine::new("Unattended-Upgrade::Automatic-Reboot-Time \"02:00\";\n");
     machine.configure("schedule.min_remaining = \"5h\"\n");
     let (code, text) = machine.migrate(&[]);
@@ -293,30 +308,31 @@ fn what_would_not_load_is_not_written() {
 }
 
 #[test]
-fn after_the_switch_apt_itself_says_that_it_is_off_and_it_can_be_had_back() {
-    let machine =
-        Machine::new(&format!("{REBOOTS}Unattended-Upgrade::InstallOnShutdown \"true\";\n"));
+fn the_switch_over_disables_unattended_upgrades_and_is_reversible() {
+    let machine = Machine::new(&format!(
+        "{AUTOMATIC_REBOOT}Unattended-Upgrade::InstallOnShutdown \"true\";\n"
+    ));
     let (code, text) = machine.migrate(&["--switch-over"]);
     assert_eq!(code, 0, "{text}");
-    let file = machine.path(SWITCH);
+    let file = machine.path(SWITCH_OVER_FILE);
     assert!(text.contains(&format!("To have it back: rm {}\n", file.display())), "{text}");
-    let says = || {
+    let apt_values = || {
         let options =
             ["APT::Periodic::Unattended-Upgrade", "Unattended-Upgrade::InstallOnShutdown"];
-        options.map(|option| machine.apt_says(option))
+        options.map(|option| machine.apt_option(option))
     };
-    assert_eq!(says(), ["IT='0'", "IT='false'"]);
+    assert_eq!(apt_values(), ["IT='0'", "IT='false'"]);
     let (_, text) = machine.migrate(&["--dry-run"]);
     assert!(text.contains("does not run here"), "{text}");
     fs::remove_file(file).unwrap();
-    assert_eq!(says(), ["IT='1'", "IT='true'"]);
+    assert_eq!(apt_values(), ["IT='1'", "IT='true'"]);
 }
 
 #[test]
-fn a_switch_that_something_overrules_is_none() {
+fn a_switch_over_that_another_apt_file_overrides_fails() {
     let on = "APT::Periodic::Unattended-Upgrade \"1\";\n";
     for path in ["etc/apt/apt.conf.d/99zz-local", "etc/apt/apt.conf"] {
-        let machine = Machine::new(REBOOTS);
+        let machine = Machine::new(AUTOMATIC_REBOOT);
         machine.write(path, on);
         machine.write("etc/apt/apt.conf.d/99zz-other", "APT::Get::Assume-Yes \"true\";\n");
         let (code, text) = machine.migrate(&["--switch-over"]);
@@ -324,31 +340,31 @@ fn a_switch_that_something_overrules_is_none() {
         let by = format!("({}): take that out", machine.path(path).display());
         assert!(text.contains(&by), "{text}");
         assert!(text.contains("goes on to run beside lockkeeper"), "{text}");
-        assert!(!machine.path(SWITCH).exists());
+        assert!(!machine.path(SWITCH_OVER_FILE).exists());
         assert!(machine.drop_in().is_some());
     }
 }
 
 #[test]
-fn a_machine_is_not_left_without_any_updates() {
+fn the_switch_over_is_refused_if_the_machine_would_get_no_updates() {
     let machine = Machine::new("");
     for arguments in [&["--switch-over", "--dry-run"][..], &["--switch-over"]] {
         let (code, text) = machine.migrate(arguments);
         assert_eq!(code, 1, "{text}");
         assert!(text.contains("Not switched over: strategy is \"off\""), "{text}");
-        assert!(!machine.path(SWITCH).exists());
+        assert!(!machine.path(SWITCH_OVER_FILE).exists());
     }
     assert!(machine.drop_in().is_some());
     machine.configure("strategy = \"reboot\"\n");
     let (code, text) = machine.migrate(&["--switch-over"]);
     assert_eq!(code, 0, "{text}");
-    assert!(machine.path(SWITCH).exists());
+    assert!(machine.path(SWITCH_OVER_FILE).exists());
 }
 
 #[test]
-fn everybody_can_read_what_is_written_whatever_the_umask() {
+fn written_files_are_world_readable_regardless_of_umask() {
     use std::os::unix::fs::PermissionsExt as _;
-    let machine = Machine::new(REBOOTS);
+    let machine = Machine::new(AUTOMATIC_REBOOT);
     #[expect(clippy::disallowed_methods, reason = "runs the real binary with a strict umask")]
     let status = std::process::Command::new("sh")
         .args(["-c", "umask 077; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_rebootctl")])
@@ -360,28 +376,28 @@ fn everybody_can_read_what_is_written_whatever_the_umask() {
         .unwrap()
         .status;
     assert!(status.success());
-    for path in [DROP_IN, SWITCH] {
+    for path in [DROP_IN, SWITCH_OVER_FILE] {
         let mode = fs::metadata(machine.path(path)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o644, "{path}");
     }
 }
 
 #[test]
-fn where_it_is_not_configured_there_is_nothing_to_do() {
+fn without_unattended_upgrades_there_is_nothing_to_migrate() {
     let machine = Machine::empty();
     let (code, text) = machine.migrate(&[]);
     assert_eq!(code, 0);
     assert!(text.starts_with("nothing to migrate"), "{text}");
-    let (code, document) = machine.document(&["--switch-over"]);
+    let (code, document) = machine.migrate_json(&["--switch-over"]);
     assert_eq!((code, &document["drop_in"]), (0, &Value::Null));
-    assert!(!machine.path(SWITCH).exists());
+    assert!(!machine.path(SWITCH_OVER_FILE).exists());
 }
 
 #[test]
-fn where_it_is_configured_and_not_installed_it_does_not_run() {
+fn configured_but_uninstalled_unattended_upgrades_counts_as_off() {
     let machine = Machine::new("");
     fs::remove_file(machine.path("usr/bin/unattended-upgrade")).unwrap();
-    let (code, document) = machine.document(&[]);
+    let (code, document) = machine.migrate_json(&[]);
     assert_eq!((code, &document["still_on"]), (0, &Value::Bool(false)));
     assert!(machine.drop_in().is_some());
 }

@@ -8,13 +8,13 @@ use s3s::{auth::SimpleAuth, service::S3ServiceBuilder};
 use s3s_fs::FileSystem;
 use tokio::net::TcpListener;
 
-use super::cli::{SET, done, done_with, refused_with};
+use super::cli::{PACKAGE_SET_JSON, run_failing_with_env, run_ok, run_ok_with_env};
 
 const SECRET: &str = "not-a-secret";
 
 /// Starts an S3 server that keeps its buckets in `dir`, and returns its URL.
-async fn serve(folder: &Path) -> String {
-    let mut builder = S3ServiceBuilder::new(FileSystem::new(folder).unwrap());
+async fn start_s3_server(dir: &Path) -> String {
+    let mut builder = S3ServiceBuilder::new(FileSystem::new(dir).unwrap());
     builder.set_auth(SimpleAuth::from_single("fleet", SECRET));
     let service = builder.build().into_shared();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -30,17 +30,17 @@ async fn serve(folder: &Path) -> String {
 }
 
 #[tokio::test]
-async fn a_channel_is_published_into_a_bucket_and_what_is_there_is_not_sent_again() {
+async fn publishing_to_a_bucket_uploads_only_new_files() {
     let dir = tempfile::tempdir().unwrap();
-    let (folder, store) = (dir.path().join("fleet"), dir.path().join("store"));
+    let (channel_dir, store) = (dir.path().join("fleet"), dir.path().join("store"));
     fs::create_dir_all(store.join("bucket")).unwrap();
-    fs::create_dir_all(&folder).unwrap();
-    let server = serve(&store).await;
-    done(&folder, &["init", "stable"]).await;
-    fs::write(folder.join("set.json"), SET).unwrap();
-    done(&folder, &["add", "1.0.0", "--to", "stable", "--set", "set.json"]).await;
+    fs::create_dir_all(&channel_dir).unwrap();
+    let server = start_s3_server(&store).await;
+    run_ok(&channel_dir, &["init", "stable"]).await;
+    fs::write(channel_dir.join("set.json"), PACKAGE_SET_JSON).unwrap();
+    run_ok(&channel_dir, &["add", "1.0.0", "--to", "stable", "--set", "set.json"]).await;
 
-    let settings = |secret: &'static str| {
+    let s3_env = |secret: &'static str| {
         [
             ("AWS_ACCESS_KEY_ID", "fleet"),
             ("AWS_SECRET_ACCESS_KEY", secret),
@@ -48,34 +48,36 @@ async fn a_channel_is_published_into_a_bucket_and_what_is_there_is_not_sent_agai
         ]
     };
     let publish = ["publish", "s3://bucket/prod"];
-    let said = refused_with(&folder, &publish, &settings("another")).await;
-    assert!(said.contains("403") && said.contains("Signature"), "{said}");
-    let said = refused_with(&folder, &publish, &settings(SECRET)[..1]).await;
-    assert!(said.contains("AWS_SECRET_ACCESS_KEY is not in the environment"), "{said}");
+    let stderr = run_failing_with_env(&channel_dir, &publish, &s3_env("another")).await;
+    assert!(stderr.contains("403") && stderr.contains("Signature"), "{stderr}");
+    let stderr = run_failing_with_env(&channel_dir, &publish, &s3_env(SECRET)[..1]).await;
+    assert!(stderr.contains("AWS_SECRET_ACCESS_KEY is not in the environment"), "{stderr}");
     assert!(!store.join("bucket/prod").exists());
 
     let publish = async |expected: &str| {
-        let said = done_with(&folder, &publish, &settings(SECRET)).await;
-        assert_eq!(said, format!("s3://bucket/prod is up to date: {expected}\n"));
+        let stdout = run_ok_with_env(&channel_dir, &publish, &s3_env(SECRET)).await;
+        assert_eq!(stdout, format!("s3://bucket/prod is up to date: {expected}\n"));
     };
     publish("9 of 9 files are new").await;
     publish("0 of 9 files are new").await;
-    let seen = ["verify", "../store/bucket/prod", "--root", "public/metadata/1.root.json"];
-    assert!(done(&folder, &seen).await.contains("stable\n  1.0.0"));
-    done(&folder, &["refresh"]).await;
+    let verify = ["verify", "../store/bucket/prod", "--root", "public/metadata/1.root.json"];
+    assert!(run_ok(&channel_dir, &verify).await.contains("stable\n  1.0.0"));
+    run_ok(&channel_dir, &["refresh"]).await;
     publish("2 of 10 files are new").await;
-    done(&folder, &seen).await;
+    run_ok(&channel_dir, &verify).await;
 
-    let named =
-        |file: &str| folder.join("public/targets").join(format!("{}.{file}", "ab".repeat(32)));
-    fs::write(named("a.data"), vec![7; 3_000_000]).unwrap();
+    let target_path =
+        |file: &str| channel_dir.join("public/targets").join(format!("{}.{file}", "ab".repeat(32)));
+    fs::write(target_path("a.data"), vec![7; 3_000_000]).unwrap();
     publish("1 of 11 files are new").await;
     publish("0 of 11 files are new").await;
-    let sent =
-        fs::read(store.join("bucket/prod/targets").join(named("a.data").file_name().unwrap()));
+    let sent = fs::read(
+        store.join("bucket/prod/targets").join(target_path("a.data").file_name().unwrap()),
+    );
     assert!(sent.unwrap() == vec![7; 3_000_000]);
-    let huge = fs::File::create(named("b.data")).unwrap();
+    let huge = fs::File::create(target_path("b.data")).unwrap();
     huge.set_len((5 << 30) + 1).unwrap();
-    let said = refused_with(&folder, &["publish", "s3://bucket/prod"], &settings(SECRET)).await;
-    assert!(said.contains("has 5368709121 bytes, and a bucket takes 5 GiB"), "{said}");
+    let stderr =
+        run_failing_with_env(&channel_dir, &["publish", "s3://bucket/prod"], &s3_env(SECRET)).await;
+    assert!(stderr.contains("has 5368709121 bytes, and a bucket takes 5 GiB"), "{stderr}");
 }

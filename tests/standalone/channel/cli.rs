@@ -2,42 +2,46 @@
 
 use std::{fs, path::Path, process::Output};
 
-use support::server::{Server, Vice};
+use support::server::{FileServer, HttpFault};
 
-async fn call(folder: &Path, arguments: &[&str], settings: &[(&str, &str)]) -> Output {
+async fn run_channel_command(dir: &Path, arguments: &[&str], env_vars: &[(&str, &str)]) -> Output {
     #[expect(clippy::disallowed_methods, reason = "the program under test")]
     let mut program = tokio::process::Command::new(env!("CARGO_BIN_EXE_rebootctl"));
-    program.arg("channel").args(arguments).envs(settings.iter().copied());
-    program.current_dir(folder).output().await.unwrap()
+    program.arg("channel").args(arguments).envs(env_vars.iter().copied());
+    program.current_dir(dir).output().await.unwrap()
 }
 
 /// Runs `rebootctl channel`, asserts that it succeeds, and returns its stdout.
-pub async fn done(folder: &Path, arguments: &[&str]) -> String {
-    done_with(folder, arguments, &[]).await
+pub async fn run_ok(dir: &Path, arguments: &[&str]) -> String {
+    run_ok_with_env(dir, arguments, &[]).await
 }
 
 /// Like [`run_ok`], with additional environment variables.
-pub async fn done_with(folder: &Path, arguments: &[&str], settings: &[(&str, &str)]) -> String {
-    let output = call(folder, arguments, settings).await;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{arguments:?}: {said}");
+pub async fn run_ok_with_env(dir: &Path, arguments: &[&str], env_vars: &[(&str, &str)]) -> String {
+    let output = run_channel_command(dir, arguments, env_vars).await;
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{arguments:?}: {stderr}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// Runs `rebootctl channel`, asserts that it exits with status 1, and returns its error message.
-pub async fn refused(folder: &Path, arguments: &[&str]) -> String {
-    refused_with(folder, arguments, &[]).await
+pub async fn run_failing(dir: &Path, arguments: &[&str]) -> String {
+    run_failing_with_env(dir, arguments, &[]).await
 }
 
 /// Like [`run_failing`], with additional environment variables.
-pub async fn refused_with(folder: &Path, arguments: &[&str], settings: &[(&str, &str)]) -> String {
-    let output = call(folder, arguments, settings).await;
+pub async fn run_failing_with_env(
+    dir: &Path,
+    arguments: &[&str],
+    env_vars: &[(&str, &str)],
+) -> String {
+    let output = run_channel_command(dir, arguments, env_vars).await;
     assert_eq!(output.status.code(), Some(1), "{arguments:?}");
     String::from_utf8(output.stderr).unwrap().trim_start_matches("rebootctl: ").trim().to_owned()
 }
 
 /// The packages of a release for one distribution and architecture, as input for `--set`.
-pub const SET: &str = r#"{
+pub const PACKAGE_SET_JSON: &str = r#"{
     "distribution": "debian", "codename": "bookworm", "arch": "amd64",
     "packages": [{
         "name": "tool", "arch": "amd64", "version": "1:2.0-1", "size": 10,
@@ -46,85 +50,90 @@ pub const SET: &str = r#"{
 }"#;
 
 #[tokio::test]
-async fn a_release_goes_from_an_empty_folder_through_the_channels_and_is_recalled() {
+async fn release_is_added_promoted_mirrored_and_recalled() {
     let dir = tempfile::tempdir().unwrap();
-    let (folder, www) = (dir.path(), dir.path().join("www"));
+    let (channel_dir, www) = (dir.path(), dir.path().join("www"));
     let target = www.to_str().unwrap();
-    let said = refused(folder, &["show"]).await;
-    assert_eq!(said, ". has no channel: rebootctl channel init");
-    done(folder, &["init", "alpha", "stable"]).await;
-    fs::write(folder.join("set.json"), SET).unwrap();
-    let said = done(folder, &["add", "2026.9.0", "--to", "alpha", "--set", "set.json"]).await;
+    let stderr = run_failing(channel_dir, &["show"]).await;
+    assert_eq!(stderr, ". has no channel: rebootctl channel init");
+    run_ok(channel_dir, &["init", "alpha", "stable"]).await;
+    fs::write(channel_dir.join("set.json"), PACKAGE_SET_JSON).unwrap();
+    let stdout =
+        run_ok(channel_dir, &["add", "2026.9.0", "--to", "alpha", "--set", "set.json"]).await;
     assert_eq!(
-        said,
+        stdout,
         "release 2026.9.0 is in alpha: 1 packages for debian bookworm (amd64); publish it\n"
     );
     let to_stable = ["promote", "2026.9.0", "--from", "alpha", "--to", "stable"];
-    done(folder, &[&to_stable[..], &["--over", "24h"]].concat()).await;
-    let said = refused(folder, &to_stable).await;
-    assert_eq!(said, "stable has release 2026.9.0 already");
-    done(folder, &["rollout", "pause", "stable", "2026.9.0"]).await;
-    done(folder, &["rollout", "set", "stable", "2026.9.0", "40"]).await;
-    done(folder, &["publish", target]).await;
+    run_ok(channel_dir, &[&to_stable[..], &["--over", "24h"]].concat()).await;
+    let stderr = run_failing(channel_dir, &to_stable).await;
+    assert_eq!(stderr, "stable has release 2026.9.0 already");
+    run_ok(channel_dir, &["rollout", "pause", "stable", "2026.9.0"]).await;
+    run_ok(channel_dir, &["rollout", "set", "stable", "2026.9.0", "40"]).await;
+    run_ok(channel_dir, &["publish", target]).await;
 
-    let server = Server::of(&www).await;
+    let server = FileServer::serve(&www).await;
     let root = www.join("metadata/1.root.json");
     let root = root.to_str().unwrap();
     let verify = ["verify", server.url.as_str(), "--root", root];
-    let seen = done(folder, &verify).await;
-    assert!(seen.contains("stable\n  2026.9.0             40.0 %\n"), "{seen}");
+    let report = run_ok(channel_dir, &verify).await;
+    assert!(report.contains("stable\n  2026.9.0             40.0 %\n"), "{report}");
     // Plain HTTP must work without any CA certificates.
-    let none = [("SSL_CERT_FILE", "/nowhere"), ("SSL_CERT_DIR", "/nowhere")];
-    assert_eq!(done_with(folder, &verify, &none).await, seen);
-    let mirror = folder.join("mirror");
+    let no_ca_env = [("SSL_CERT_FILE", "/nowhere"), ("SSL_CERT_DIR", "/nowhere")];
+    assert_eq!(run_ok_with_env(channel_dir, &verify, &no_ca_env).await, report);
+    let mirror = channel_dir.join("mirror");
     let mirror = ["mirror", server.url.as_str(), mirror.to_str().unwrap(), "--root", root];
-    assert!(done(folder, &mirror).await.starts_with("3 files came, 0 were there;"));
-    assert!(done(folder, &mirror).await.starts_with("0 files came, 3 were there;"));
+    assert!(run_ok(channel_dir, &mirror).await.starts_with("3 files came, 0 were there;"));
+    assert!(run_ok(channel_dir, &mirror).await.starts_with("0 files came, 3 were there;"));
 
     // If the server truncates a file while the recall is being mirrored, the mirror keeps its
     // previous content.
-    done(folder, &["recall", "2026.9.0", "--reason", "boots no more"]).await;
-    done(folder, &["publish", target]).await;
-    server.vice("channel-stable.json", Vice::Short(10));
-    let said = refused(folder, &mirror).await;
-    assert!(said.contains("it is too short"), "{said}");
+    run_ok(channel_dir, &["recall", "2026.9.0", "--reason", "boots no more"]).await;
+    run_ok(channel_dir, &["publish", target]).await;
+    server.inject_fault("channel-stable.json", HttpFault::Truncated(10));
+    let stderr = run_failing(channel_dir, &mirror).await;
+    assert!(stderr.contains("it is too short"), "{stderr}");
     let from_mirror = ["verify", "mirror", "--root", root];
-    assert!(done(folder, &from_mirror).await.contains("40.0 %"));
-    server.repent();
-    done(folder, &mirror).await;
-    let seen = done(folder, &from_mirror).await;
-    assert_eq!(seen.matches("recalled: boots no more").count(), 2, "{seen}");
+    assert!(run_ok(channel_dir, &from_mirror).await.contains("40.0 %"));
+    server.clear_faults();
+    run_ok(channel_dir, &mirror).await;
+    let report = run_ok(channel_dir, &from_mirror).await;
+    assert_eq!(report.matches("recalled: boots no more").count(), 2, "{report}");
 
     // `refresh` needs only the online key, and the channel still verifies after a key rotation.
-    let release = folder.join("keys/release.pem");
-    let away = folder.join("away.pem");
+    let release = channel_dir.join("keys/release.pem");
+    let away = channel_dir.join("away.pem");
     fs::rename(&release, &away).unwrap();
-    done(folder, &["refresh"]).await;
-    let said = refused(folder, &["rollout", "set", "alpha", "2026.9.0", "1"]).await;
-    assert_eq!(said, "release 2026.9.0 was recalled: boots no more");
-    let again = ["add", "2026.9.1", "--to", "alpha", "--set", "set.json"];
-    assert!(refused(folder, &again).await.contains("release.pem"));
+    run_ok(channel_dir, &["refresh"]).await;
+    let stderr = run_failing(channel_dir, &["rollout", "set", "alpha", "2026.9.0", "1"]).await;
+    assert_eq!(stderr, "release 2026.9.0 was recalled: boots no more");
+    let add_next = ["add", "2026.9.1", "--to", "alpha", "--set", "set.json"];
+    assert!(run_failing(channel_dir, &add_next).await.contains("release.pem"));
     fs::rename(&away, &release).unwrap();
-    done(folder, &again).await;
-    done(folder, &["renew-root", "--replace", "release", "--replace", "online"]).await;
-    done(folder, &["publish", target]).await;
-    assert!(done(folder, &verify).await.contains("alpha\n  2026.9.1"));
+    run_ok(channel_dir, &add_next).await;
+    run_ok(channel_dir, &["renew-root", "--replace", "release", "--replace", "online"]).await;
+    run_ok(channel_dir, &["publish", target]).await;
+    assert!(run_ok(channel_dir, &verify).await.contains("alpha\n  2026.9.1"));
 }
 
 #[tokio::test]
-async fn what_makes_no_sense_is_refused_with_a_reason_and_changes_nothing() {
+async fn invalid_input_is_rejected_with_a_reason_and_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path();
-    done(folder, &["init"]).await;
-    fs::write(folder.join("set.json"), SET.replace("1:2.0-1", "2.0 1")).unwrap();
-    let before = super::lab::saved(&folder.join("public/metadata"));
+    let channel_dir = dir.path();
+    run_ok(channel_dir, &["init"]).await;
+    fs::write(channel_dir.join("set.json"), PACKAGE_SET_JSON.replace("1:2.0-1", "2.0 1")).unwrap();
+    let before = super::lab::snapshot_files(&channel_dir.join("public/metadata"));
     let add = ["add", "1.0.0", "--to", "alpha", "--set", "set.json"];
-    assert_eq!(refused(folder, &add).await, "release 1.0.0: \"2.0 1\" is no version of a package");
-    fs::write(folder.join("set.json"), "{}").unwrap();
-    assert!(refused(folder, &add).await.starts_with("set.json: missing field"));
-    let said = refused(folder, &["add", "1.0.0", "--to", "gamma", "--set", "set.json"]).await;
-    assert_eq!(said, "there is no channel \"gamma\"; there are: alpha, beta, stable");
-    for (arguments, said) in [
+    assert_eq!(
+        run_failing(channel_dir, &add).await,
+        "release 1.0.0: \"2.0 1\" is no version of a package"
+    );
+    fs::write(channel_dir.join("set.json"), "{}").unwrap();
+    assert!(run_failing(channel_dir, &add).await.starts_with("set.json: missing field"));
+    let stderr =
+        run_failing(channel_dir, &["add", "1.0.0", "--to", "gamma", "--set", "set.json"]).await;
+    assert_eq!(stderr, "there is no channel \"gamma\"; there are: alpha, beta, stable");
+    for (arguments, expected) in [
         (&["recall", "1.0.0", "--reason", "x"][..], "no channel has release 1.0.0"),
         (
             &["recall", "1.0.0", "--reason", "x", "--channel", "gamma"],
@@ -136,74 +145,75 @@ async fn what_makes_no_sense_is_refused_with_a_reason_and_changes_nothing() {
             "nowhere is neither http://…, https://… nor a folder",
         ),
     ] {
-        assert_eq!(refused(folder, arguments).await, said);
+        assert_eq!(run_failing(channel_dir, arguments).await, expected);
     }
-    assert_eq!(super::lab::saved(&folder.join("public/metadata")), before);
+    assert_eq!(super::lab::snapshot_files(&channel_dir.join("public/metadata")), before);
 }
 
 #[tokio::test]
-async fn an_image_is_published_beside_its_release_and_carried_like_all_else() {
+async fn image_is_published_mirrored_and_verified_with_its_release() {
     let dir = tempfile::tempdir().unwrap();
-    let (folder, www) = (dir.path(), dir.path().join("www"));
-    done(folder, &["init", "alpha", "stable"]).await;
-    fs::write(folder.join("image.erofs"), super::images::bytes(3, 300_000)).unwrap();
+    let (channel_dir, www) = (dir.path(), dir.path().join("www"));
+    run_ok(channel_dir, &["init", "alpha", "stable"]).await;
+    fs::write(channel_dir.join("image.erofs"), super::images::random_bytes(3, 300_000)).unwrap();
     let add = ["add", "2026.9.0", "--to", "alpha", "--image", "image.erofs"];
-    let said = refused(folder, &[&add[..], &["--image-for", "debian"]].concat()).await;
-    assert_eq!(said, "\"debian\" is no system: write \"debian bookworm amd64\"");
-    let said = done(folder, &[&add[..], &["--image-for", "debian bookworm amd64"]].concat()).await;
+    let stderr = run_failing(channel_dir, &[&add[..], &["--image-for", "debian"]].concat()).await;
+    assert_eq!(stderr, "\"debian\" is no system: write \"debian bookworm amd64\"");
+    let stdout =
+        run_ok(channel_dir, &[&add[..], &["--image-for", "debian bookworm amd64"]].concat()).await;
     assert_eq!(
-        said,
+        stdout,
         "release 2026.9.0 is in alpha: 0 packages and an image for debian bookworm (amd64); publish it\n"
     );
-    done(folder, &["publish", www.to_str().unwrap()]).await;
-    let server = Server::of(&www).await;
+    run_ok(channel_dir, &["publish", www.to_str().unwrap()]).await;
+    let server = FileServer::serve(&www).await;
     let root = www.join("metadata/1.root.json");
     let root = root.to_str().unwrap();
-    done(folder, &["verify", server.url.as_str(), "--root", root]).await;
-    let mirror = folder.join("mirror");
+    run_ok(channel_dir, &["verify", server.url.as_str(), "--root", root]).await;
+    let mirror = channel_dir.join("mirror");
     let mirror = ["mirror", server.url.as_str(), mirror.to_str().unwrap(), "--root", root];
-    assert!(done(folder, &mirror).await.starts_with("5 files came, 0 were there;"));
-    server.vice(".index", Vice::Short(10));
-    let said = refused(folder, &["verify", server.url.as_str(), "--root", root]).await;
-    assert!(said.contains("it is too short"), "{said}");
-    let again = done(folder, &["publish", www.to_str().unwrap()]).await;
-    assert!(again.contains(": 0 of "), "{again}");
+    assert!(run_ok(channel_dir, &mirror).await.starts_with("5 files came, 0 were there;"));
+    server.inject_fault(".index", HttpFault::Truncated(10));
+    let stderr = run_failing(channel_dir, &["verify", server.url.as_str(), "--root", root]).await;
+    assert!(stderr.contains("it is too short"), "{stderr}");
+    let republished = run_ok(channel_dir, &["publish", www.to_str().unwrap()]).await;
+    assert!(republished.contains(": 0 of "), "{republished}");
     // `publish` detects a truncated copy by its size and uploads the file again.
     let data = fs::read_dir(www.join("targets")).unwrap().map(|entry| entry.unwrap().path());
     let data = data.filter(|path| path.extension().is_some_and(|end| end == "data"));
     let data = data.collect::<Vec<_>>().remove(0);
-    let whole = fs::read(&data).unwrap();
-    fs::write(&data, &whole[..1000]).unwrap();
-    let again = done(folder, &["publish", www.to_str().unwrap()]).await;
-    assert!(again.contains(": 1 of "), "{again}");
-    assert!(fs::read(&data).unwrap() == whole);
+    let original = fs::read(&data).unwrap();
+    fs::write(&data, &original[..1000]).unwrap();
+    let republished = run_ok(channel_dir, &["publish", www.to_str().unwrap()]).await;
+    assert!(republished.contains(": 1 of "), "{republished}");
+    assert!(fs::read(&data).unwrap() == original);
 }
 
 #[tokio::test]
-async fn an_image_that_no_release_can_have_is_refused_before_it_is_packed() {
+async fn invalid_image_release_is_rejected_before_the_image_is_packed() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path();
-    done(folder, &["init", "alpha", "stable"]).await;
-    fs::write(folder.join("set.json"), SET).unwrap();
-    done(folder, &["add", "1.0.0", "--to", "alpha", "--set", "set.json"]).await;
-    let before = super::lab::saved(&folder.join("public/targets"));
-    fs::write(folder.join("image.erofs"), super::images::bytes(4, 300_000)).unwrap();
-    fs::write(folder.join("empty"), "").unwrap();
-    let huge = fs::File::create(folder.join("huge")).unwrap();
+    let channel_dir = dir.path();
+    run_ok(channel_dir, &["init", "alpha", "stable"]).await;
+    fs::write(channel_dir.join("set.json"), PACKAGE_SET_JSON).unwrap();
+    run_ok(channel_dir, &["add", "1.0.0", "--to", "alpha", "--set", "set.json"]).await;
+    let before = super::lab::snapshot_files(&channel_dir.join("public/targets"));
+    fs::write(channel_dir.join("image.erofs"), super::images::random_bytes(4, 300_000)).unwrap();
+    fs::write(channel_dir.join("empty"), "").unwrap();
+    let huge = fs::File::create(channel_dir.join("huge")).unwrap();
     huge.set_len((16 << 30) + 1).unwrap();
     let (to_alpha, to_stable) = (["--to", "alpha"], ["--to", "stable"]);
-    for (version, to, image, called, why) in [
+    for (version, to, image, image_version, expected) in [
         ("1.0.0", to_alpha, "image.erofs", "1", "alpha has release 1.0.0 already"),
         ("1.0.0", to_stable, "image.erofs", "1", "there is another release 1.0.0"),
         ("1.0.1", to_alpha, "image.erofs", "a b", "\"a b\" is no version of an image"),
         ("1.0.1", to_alpha, "empty", "1", "empty: an image of 0 bytes is empty"),
         ("1.0.1", to_alpha, "huge", "1", "huge: an image of 17179869185 bytes"),
     ] {
-        let add = ["add", version, "--image", image, "--image-version", called];
+        let add = ["add", version, "--image", image, "--image-version", image_version];
         let system = ["--image-for", "debian bookworm amd64"];
-        let said = refused(folder, &[&add[..], &to, &system].concat()).await;
-        assert!(said.contains(why), "{said}");
+        let stderr = run_failing(channel_dir, &[&add[..], &to, &system].concat()).await;
+        assert!(stderr.contains(expected), "{stderr}");
     }
-    assert!(!folder.join("image.part").exists());
-    assert!(super::lab::saved(&folder.join("public/targets")) == before);
+    assert!(!channel_dir.join("image.part").exists());
+    assert!(super::lab::snapshot_files(&channel_dir.join("public/targets")) == before);
 }

@@ -2,105 +2,112 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use lockkeeper_channel::{Reason, client::Client};
-use lockkeeper_download::remote::Remote;
+use lockkeeper_channel::{ChannelErrorKind, client::ChannelClient};
+use lockkeeper_download::remote::MirrorTransport;
 use rustls::pki_types::PrivatePkcs8KeyDer;
-use support::server::{Server, Vice};
+use support::server::{FileServer, HttpFault};
 use tokio_rustls::TlsAcceptor;
 
-use super::lab::{Lab, MANNERS};
+use super::lab::{ChannelFixture, DOWNLOAD_OPTIONS};
 
 #[tokio::test]
-async fn a_slow_server_is_given_up() {
-    let lab = Lab::new().await;
-    for vice in [Vice::Drip, Vice::Silent] {
-        lab.server.vice("timestamp.json", vice);
-        lab.refused(Reason::Slow).await;
+async fn download_from_a_slow_server_times_out() {
+    let lab = ChannelFixture::new().await;
+    for fault in [HttpFault::Drip, HttpFault::Silent] {
+        lab.server.inject_fault("timestamp.json", fault);
+        lab.assert_rejected(ChannelErrorKind::TooSlow).await;
     }
-    lab.server.repent();
-    lab.server.vice("channel-stable.json", Vice::Drip);
-    lab.refused(Reason::Slow).await;
+    lab.server.clear_faults();
+    lab.server.inject_fault("channel-stable.json", HttpFault::Drip);
+    lab.assert_rejected(ChannelErrorKind::TooSlow).await;
 }
 
 #[tokio::test]
-async fn less_than_was_signed_is_not_enough() {
-    let lab = Lab::new().await;
-    lab.server.vice("channel-stable.json", Vice::Short(20));
-    lab.refused(Reason::TooShort).await;
-    lab.server.vice("channel-stable.json", Vice::Short(0));
-    lab.refused(Reason::TooShort).await;
+async fn file_shorter_than_its_signed_length_is_rejected() {
+    let lab = ChannelFixture::new().await;
+    lab.server.inject_fault("channel-stable.json", HttpFault::Truncated(20));
+    lab.assert_rejected(ChannelErrorKind::TooShort).await;
+    lab.server.inject_fault("channel-stable.json", HttpFault::Truncated(0));
+    lab.assert_rejected(ChannelErrorKind::TooShort).await;
 }
 
 #[tokio::test]
-async fn a_file_is_what_was_signed_or_it_is_not_there() {
-    let lab = Lab::new().await;
+async fn failed_download_leaves_no_file_behind() {
+    let lab = ChannelFixture::new().await;
     let channel = lab.open().await.unwrap();
     let path = lab.dir.path().join("release");
     let name = "release-1.0.0.json";
-    channel.save(name, &path).await.unwrap();
-    let honest = fs::read(&path).unwrap();
+    channel.save_file(name, &path).await.unwrap();
+    let original = fs::read(&path).unwrap();
     fs::remove_file(&path).unwrap();
-    let mut flipped = honest.clone();
-    flipped[honest.len() / 2] ^= 1;
-    for (vice, reason) in [
-        (Vice::Text(flipped), Reason::Digest),
-        (Vice::Short(honest.len() - 1), Reason::TooShort),
-        (Vice::Long(1), Reason::TooLarge),
-        (Vice::Endless, Reason::TooLarge),
-        (Vice::Compressed, Reason::Unreachable),
-        (Vice::Status(500), Reason::Unreachable),
-        (Vice::Status(404), Reason::Unreachable),
-        (Vice::Elsewhere("ftp://example.com/x".to_owned()), Reason::Redirected),
-        (Vice::Elsewhere(lab.server.url.join("x").unwrap().to_string()), Reason::Unreachable),
+    let mut flipped = original.clone();
+    flipped[original.len() / 2] ^= 1;
+    for (fault, reason) in [
+        (HttpFault::Text(flipped), ChannelErrorKind::DigestMismatch),
+        (HttpFault::Truncated(original.len() - 1), ChannelErrorKind::TooShort),
+        (HttpFault::Padded(1), ChannelErrorKind::TooLarge),
+        (HttpFault::Endless, ChannelErrorKind::TooLarge),
+        (HttpFault::Compressed, ChannelErrorKind::Unreachable),
+        (HttpFault::Status(500), ChannelErrorKind::Unreachable),
+        (HttpFault::Status(404), ChannelErrorKind::Unreachable),
+        (HttpFault::Redirect("ftp://example.com/x".to_owned()), ChannelErrorKind::BadRedirect),
+        (
+            HttpFault::Redirect(lab.server.url.join("x").unwrap().to_string()),
+            ChannelErrorKind::Unreachable,
+        ),
     ] {
-        lab.server.repent();
-        lab.server.vice(name, vice);
-        let refused = channel.save(name, &path).await.unwrap_err();
-        assert_eq!(refused.reason, reason, "{refused}");
+        lab.server.clear_faults();
+        lab.server.inject_fault(name, fault);
+        let refused = channel.save_file(name, &path).await.unwrap_err();
+        assert_eq!(refused.kind, reason, "{refused}");
         assert!(!path.exists());
     }
-    lab.server.repent();
-    channel.save(name, &path).await.unwrap();
-    assert_eq!(fs::read(&path).unwrap(), honest);
+    lab.server.clear_faults();
+    channel.save_file(name, &path).await.unwrap();
+    assert_eq!(fs::read(&path).unwrap(), original);
 }
 
 #[tokio::test]
-async fn a_server_that_leads_in_circles_is_left() {
-    let lab = Lab::new().await;
+async fn redirect_loop_is_rejected() {
+    let lab = ChannelFixture::new().await;
     let itself = lab.server.url.join("metadata/timestamp.json").unwrap().to_string();
-    lab.server.vice("timestamp.json", Vice::Elsewhere(itself));
-    lab.refused(Reason::Redirected).await;
+    lab.server.inject_fault("timestamp.json", HttpFault::Redirect(itself));
+    lab.assert_rejected(ChannelErrorKind::BadRedirect).await;
 }
 
 #[tokio::test]
-async fn what_was_cut_off_goes_on_where_it_was_cut_and_elsewhere() {
-    let lab = Lab::new().await;
-    let mirror = Server::of(&lab.folder().join("public")).await;
+async fn interrupted_download_resumes_at_its_offset_on_the_next_mirror() {
+    let lab = ChannelFixture::new().await;
+    let mirror = FileServer::serve(&lab.channel_dir().join("public")).await;
     let name = "release-1.0.0.json";
-    for (vice, asks_again) in
-        [(None, true), (Some(Vice::NoParts), true), (Some(Vice::WrongPart), true)]
+    for (fault, resumes) in
+        [(None, true), (Some(HttpFault::IgnoreRange), true), (Some(HttpFault::WrongRange), true)]
     {
-        let remote =
-            Remote::new(&[lab.server.url.clone(), mirror.url.clone()], None, MANNERS).unwrap();
+        let remote = MirrorTransport::new(
+            &[lab.server.url.clone(), mirror.url.clone()],
+            None,
+            DOWNLOAD_OPTIONS,
+        )
+        .unwrap();
         let store = tempfile::tempdir().unwrap();
-        let client = Client::new(&lab.dir.path().join("root.json"), store.path());
+        let client = ChannelClient::new(&lab.dir.path().join("root.json"), store.path());
         let channel = client.open(remote).await.unwrap();
-        lab.server.vice(name, Vice::CutOnce(100));
-        mirror.repent();
-        let wrong = matches!(vice, Some(Vice::WrongPart));
-        if let Some(vice) = vice {
-            mirror.vice(name, vice);
+        lab.server.inject_fault(name, HttpFault::CutOnce(100));
+        mirror.clear_faults();
+        let wrong = matches!(fault, Some(HttpFault::WrongRange));
+        if let Some(fault) = fault {
+            mirror.inject_fault(name, fault);
         }
         let path = store.path().join("release");
-        let saved = channel.save(name, &path).await;
-        let asked = mirror.asked().pop().unwrap_or_default();
-        assert_eq!(asked.ends_with("from 100"), asks_again, "{asked}");
+        let saved = channel.save_file(name, &path).await;
+        let last_request = mirror.requests().pop().unwrap_or_default();
+        assert_eq!(last_request.ends_with("from 100"), resumes, "{last_request}");
         if wrong {
-            assert_eq!(saved.unwrap_err().reason, Reason::Unreachable);
+            assert_eq!(saved.unwrap_err().kind, ChannelErrorKind::Unreachable);
             assert!(!path.exists());
         } else {
             saved.unwrap();
-            let signed = fs::read_dir(lab.folder().join("public/targets")).unwrap();
+            let signed = fs::read_dir(lab.channel_dir().join("public/targets")).unwrap();
             let mut signed = signed.map(|file| file.unwrap().path());
             let signed = signed.find(|path| path.to_str().unwrap().ends_with(name));
             assert_eq!(fs::read(&path).unwrap(), fs::read(signed.unwrap()).unwrap());
@@ -109,53 +116,66 @@ async fn what_was_cut_off_goes_on_where_it_was_cut_and_elsewhere() {
 }
 
 #[tokio::test]
-async fn a_mirror_that_is_gone_is_not_missed() {
-    let lab = Lab::new().await;
-    let mirror = Server::of(&lab.folder().join("public")).await;
-    lab.server.vice("", Vice::Status(503));
-    let remote = Remote::new(&[lab.server.url.clone(), mirror.url.clone()], None, MANNERS).unwrap();
-    let client = Client::new(&lab.dir.path().join("root.json"), &lab.dir.path().join("store"));
+async fn unavailable_mirror_is_skipped() {
+    let lab = ChannelFixture::new().await;
+    let mirror = FileServer::serve(&lab.channel_dir().join("public")).await;
+    lab.server.inject_fault("", HttpFault::Status(503));
+    let remote =
+        MirrorTransport::new(&[lab.server.url.clone(), mirror.url.clone()], None, DOWNLOAD_OPTIONS)
+            .unwrap();
+    let client =
+        ChannelClient::new(&lab.dir.path().join("root.json"), &lab.dir.path().join("store"));
     let channel = client.open(remote).await.unwrap();
     assert_eq!(channel.listing("stable").await.unwrap().releases.len(), 1);
-    let asked = lab.server.asked().len();
+    let request_count = lab.server.requests().len();
     channel.release(&"1.0.0".parse().unwrap()).await.unwrap();
-    assert_eq!(lab.server.asked().len(), asked, "a mirror that has failed must be tried last");
+    assert_eq!(
+        lab.server.requests().len(),
+        request_count,
+        "a mirror that has failed must be tried last"
+    );
 }
 
 #[tokio::test]
-async fn nobody_is_led_from_tls_to_plain_http() {
-    let lab = Lab::new().await;
-    let (acceptor, ca) = tls(lab.dir.path());
-    let secure = Server::with_tls(&lab.folder().join("public"), acceptor).await;
-    let client = Client::new(&lab.dir.path().join("root.json"), &lab.dir.path().join("store"));
+async fn redirect_from_https_to_http_is_rejected() {
+    let lab = ChannelFixture::new().await;
+    let (acceptor, ca) = self_signed_acceptor(lab.dir.path());
+    let secure = FileServer::with_tls(&lab.channel_dir().join("public"), acceptor).await;
+    let client =
+        ChannelClient::new(&lab.dir.path().join("root.json"), &lab.dir.path().join("store"));
     let open = || {
-        let remote =
-            Remote::new(std::slice::from_ref(&secure.url), Some(ca.as_path()), MANNERS).unwrap();
+        let remote = MirrorTransport::new(
+            std::slice::from_ref(&secure.url),
+            Some(ca.as_path()),
+            DOWNLOAD_OPTIONS,
+        )
+        .unwrap();
         client.open(remote)
     };
     open().await.unwrap();
     let plain = lab.server.url.join("metadata/timestamp.json").unwrap();
-    secure.vice("timestamp.json", Vice::Elsewhere(plain.to_string()));
+    secure.inject_fault("timestamp.json", HttpFault::Redirect(plain.to_string()));
     let refused = open().await.unwrap_err();
-    assert_eq!(refused.reason, Reason::Redirected, "{refused}");
+    assert_eq!(refused.kind, ChannelErrorKind::BadRedirect, "{refused}");
     assert!(refused.to_string().contains("which is not encrypted"), "{refused}");
     // Without the CA file, the server's self-signed certificate is not trusted.
-    let remote = Remote::new(std::slice::from_ref(&secure.url), None, MANNERS).unwrap();
+    let remote =
+        MirrorTransport::new(std::slice::from_ref(&secure.url), None, DOWNLOAD_OPTIONS).unwrap();
     let refused = client.open(remote).await.unwrap_err();
-    assert_eq!(refused.reason, Reason::Unreachable, "{refused}");
+    assert_eq!(refused.kind, ChannelErrorKind::Unreachable, "{refused}");
 }
 
 /// Returns a TLS acceptor with a self-signed certificate, and the path of that certificate in
 /// `dir`.
-fn tls(folder: &Path) -> (TlsAcceptor, std::path::PathBuf) {
+fn self_signed_acceptor(dir: &Path) -> (TlsAcceptor, std::path::PathBuf) {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
-    let ca = folder.join("ca.pem");
-    fs::write(&ca, made.cert.pem()).unwrap();
-    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+    let certified = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
+    let ca = dir.join("ca.pem");
+    fs::write(&ca, certified.cert.pem()).unwrap();
+    let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());
     let config = rustls::ServerConfig::builder()
         .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key.into())
+        .with_single_cert(vec![certified.cert.der().clone()], key.into())
         .unwrap();
     (TlsAcceptor::from(Arc::new(config)), ca)
 }

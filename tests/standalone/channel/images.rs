@@ -8,18 +8,18 @@ use std::{
     path::PathBuf,
 };
 
-use lockkeeper_channel::Reason;
-use lockkeeper_core::{channel::index::Index, images::Name, packages::plan::SystemImage};
-use lockkeeper_download::{pieces, remote::Remote};
+use lockkeeper_channel::ChannelErrorKind;
+use lockkeeper_chunks::wire;
+use lockkeeper_core::{channel::index::ChunkIndex, images::SlotName, packages::plan::SystemImage};
+use lockkeeper_download::{chunks, remote::MirrorTransport};
 use lockkeeper_host::clock;
-use lockkeeper_images::{slots::incoming::Incoming, storage::Place};
-use lockkeeper_pieces::wire;
-use support::server::{Server, Vice};
+use lockkeeper_images::{slots::incoming::IncomingImage, storage::SlotStorage};
+use support::server::{FileServer, HttpFault};
 
-use super::lab::{Lab, MANNERS};
+use super::lab::{ChannelFixture, DOWNLOAD_OPTIONS};
 
 /// Returns pseudo-random bytes, so that no two chunks of a test image are equal.
-pub fn bytes(seed: u64, length: usize) -> Vec<u8> {
+pub fn random_bytes(seed: u64, length: usize) -> Vec<u8> {
     let mut state = seed;
     let next = |_| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(seed | 1);
@@ -29,227 +29,251 @@ pub fn bytes(seed: u64, length: usize) -> Vec<u8> {
 }
 
 /// A channel that has one image, and the image slots of a machine that downloads it.
-struct Machine {
-    lab: Lab,
-    place: Place,
+struct ImageFixture {
+    lab: ChannelFixture,
+    storage: SlotStorage,
     image: SystemImage,
-    index: Index,
-    path: String,
-    text: Vec<u8>,
+    index: ChunkIndex,
+    data_path: String,
+    contents: Vec<u8>,
 }
 
-impl Machine {
-    async fn new(text: Vec<u8>) -> Self {
-        let lab = Lab::new().await;
+impl ImageFixture {
+    async fn new(contents: Vec<u8>) -> Self {
+        let lab = ChannelFixture::new().await;
         let file = lab.dir.path().join("image.erofs");
-        fs::write(&file, &text).unwrap();
+        fs::write(&file, &contents).unwrap();
         let mut publisher = lab.publisher();
         let image = publisher.put_image(&file, "12.9").unwrap();
         publisher.commit(clock::wall()).await.unwrap();
         let channel = lab.open().await.unwrap();
         let index = channel.index(&image).await.unwrap();
-        let path = channel.data_path(&image).unwrap();
+        let data_path = channel.data_path(&image).unwrap();
         fs::create_dir_all(lab.dir.path().join("root/.slots")).unwrap();
-        let place = Place::below(&lab.dir.path().join("root"));
-        Self { lab, place, image, index, path, text }
+        let storage = SlotStorage::at_root(&lab.dir.path().join("root"));
+        Self { lab, storage, image, index, data_path, contents }
     }
 
-    fn incoming(&self) -> Incoming<'_> {
-        Incoming::new(&self.place, Name::A, &self.image, &self.index).unwrap()
+    fn incoming(&self) -> IncomingImage<'_> {
+        IncomingImage::new(&self.storage, SlotName::A, &self.image, &self.index).unwrap()
     }
 
-    fn file(&self) -> PathBuf {
-        self.place.partial(Name::A).join("image.erofs")
+    fn partial_image_path(&self) -> PathBuf {
+        self.storage.staging_dir(SlotName::A).join("image.erofs")
     }
 
-    fn is_here(&self) -> bool {
-        fs::read(self.file()).is_ok_and(|text| text == self.text)
+    fn is_image_complete(&self) -> bool {
+        fs::read(self.partial_image_path()).is_ok_and(|text| text == self.contents)
     }
 
     /// Stages the image as the agent and the executor do, and returns the number of bytes
     /// downloaded.
-    async fn stage(&self, remote: &Remote) -> Result<u64, String> {
+    async fn stage(&self, remote: &MirrorTransport) -> Result<u64, String> {
         let file = self.incoming().begin().map_err(|error| error.to_string())?;
-        let runs = self.incoming().lacks(&file).map_err(|error| error.to_string())?;
+        let missing_ranges =
+            self.incoming().missing_chunks(&file).map_err(|error| error.to_string())?;
         let (receiver, start) = io::pipe().unwrap();
-        let mut sender = wire::sender(start.into()).unwrap();
-        let (place, image, index) = (self.place.clone(), self.image.clone(), self.index.clone());
-        let taking = tokio::task::spawn_blocking(move || {
-            let incoming = Incoming::new(&place, Name::A, &image, &index).unwrap();
-            incoming.fill(&file, receiver).map(drop)
+        let mut sender = wire::pipe_sender(start.into()).unwrap();
+        let (place, image, index) = (self.storage.clone(), self.image.clone(), self.index.clone());
+        let receive_task = tokio::task::spawn_blocking(move || {
+            let incoming = IncomingImage::new(&place, SlotName::A, &image, &index).unwrap();
+            incoming.receive(&file, receiver).map(drop)
         });
-        let sent = pieces::fetch(remote, &self.path, &self.index, &runs, &mut sender).await;
+        let sent = chunks::download_chunks(
+            remote,
+            &self.data_path,
+            &self.index,
+            &missing_ranges,
+            &mut sender,
+        )
+        .await;
         drop(sender);
-        let taken = taking.await.unwrap().map_err(|error| chain(&error));
+        let received = receive_task.await.unwrap().map_err(|error| error_chain(&error));
         match sent {
-            Err(error @ pieces::PiecesError::Fetch(_)) => Err(error.to_string()),
-            sent => taken.map(|()| sent.unwrap()),
+            Err(error @ chunks::ChunkDownloadError::Fetch(_)) => Err(error.to_string()),
+            sent => received.map(|()| sent.unwrap()),
         }
     }
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
-    let cause = error.source().map(|cause| format!(": {}", chain(cause)));
+fn error_chain(error: &dyn std::error::Error) -> String {
+    let cause = error.source().map(|cause| format!(": {}", error_chain(cause)));
     format!("{error}{}", cause.unwrap_or_default())
 }
 
 #[tokio::test]
-async fn an_image_comes_whole_and_nothing_comes_twice() {
-    let machine = Machine::new(bytes(7, 3 << 20)).await;
+async fn image_is_downloaded_completely_and_only_once() {
+    let machine = ImageFixture::new(random_bytes(7, 3 << 20)).await;
     let remote = machine.lab.remote();
-    let came = machine.stage(&remote).await.unwrap();
-    assert_eq!(came, machine.index.packed_size());
-    assert!(machine.is_here());
+    let downloaded = machine.stage(&remote).await.unwrap();
+    assert_eq!(downloaded, machine.index.data_file_size());
+    assert!(machine.is_image_complete());
     assert_eq!(machine.stage(&remote).await, Ok(0));
-    assert_eq!(Incoming::percent(&machine.place, &machine.image), Some(100));
+    assert_eq!(IncomingImage::download_percent(&machine.storage, &machine.image), Some(100));
 }
 
 #[tokio::test]
-async fn what_was_cut_off_is_gone_on_with() {
-    let machine = Machine::new(bytes(8, 3 << 20)).await;
-    let all = machine.index.packed_size();
+async fn interrupted_image_download_resumes() {
+    let machine = ImageFixture::new(random_bytes(8, 3 << 20)).await;
+    let total = machine.index.data_file_size();
     let incoming = machine.incoming();
     let file = incoming.begin().unwrap();
-    let runs = incoming.lacks(&file).unwrap();
+    let missing_ranges = incoming.missing_chunks(&file).unwrap();
     let mut stream = Vec::new();
-    pieces::fetch(&machine.lab.remote(), &machine.path, &machine.index, &runs, &mut stream)
-        .await
-        .unwrap();
-    let cut = incoming.fill(&file, &stream[..stream.len() / 2]).unwrap_err();
-    assert!(chain(&cut).contains("cut off"), "{}", chain(&cut));
+    chunks::download_chunks(
+        &machine.lab.remote(),
+        &machine.data_path,
+        &machine.index,
+        &missing_ranges,
+        &mut stream,
+    )
+    .await
+    .unwrap();
+    let cut = incoming.receive(&file, &stream[..stream.len() / 2]).unwrap_err();
+    assert!(error_chain(&cut).contains("cut off"), "{}", error_chain(&cut));
     drop(file);
     // Simulate a power loss that left one page of zeros in otherwise correct data.
-    let file = File::options().write(true).open(machine.file()).unwrap();
+    let file = File::options().write(true).open(machine.partial_image_path()).unwrap();
     file.write_all_at(&[0; 4096], 8192).unwrap();
-    let came = machine.stage(&machine.lab.remote()).await.unwrap();
-    assert!(came > all / 3 && came < all * 2 / 3, "{came} of {all}");
-    assert!(machine.is_here());
+    let downloaded = machine.stage(&machine.lab.remote()).await.unwrap();
+    assert!(downloaded > total / 3 && downloaded < total * 2 / 3, "{downloaded} of {total}");
+    assert!(machine.is_image_complete());
 }
 
 #[tokio::test]
-async fn what_a_slot_has_is_not_fetched() {
-    let old = bytes(9, 3 << 20);
-    let new = [&old[..1 << 20], &bytes(10, 100_000), &old[1 << 20..]].concat();
-    let machine = Machine::new(new).await;
-    fs::create_dir_all(machine.place.folder(Name::B)).unwrap();
-    fs::write(machine.place.folder(Name::B).join("image.erofs"), &old).unwrap();
-    let came = machine.stage(&machine.lab.remote()).await.unwrap();
-    assert!(machine.is_here());
-    assert!(came < 300_000, "downloaded {came} bytes, but only 100000 are new");
-    let asked = machine.lab.server.asked();
-    let parts = asked.iter().filter(|asked| asked.contains(".data")).count();
-    assert!(parts <= 3, "{asked:?}");
+async fn chunks_present_in_another_image_slot_are_not_downloaded() {
+    let old = random_bytes(9, 3 << 20);
+    let new = [&old[..1 << 20], &random_bytes(10, 100_000), &old[1 << 20..]].concat();
+    let machine = ImageFixture::new(new).await;
+    fs::create_dir_all(machine.storage.current_dir(SlotName::B)).unwrap();
+    fs::write(machine.storage.current_dir(SlotName::B).join("image.erofs"), &old).unwrap();
+    let downloaded = machine.stage(&machine.lab.remote()).await.unwrap();
+    assert!(machine.is_image_complete());
+    assert!(downloaded < 300_000, "downloaded {downloaded} bytes, but only 100000 are new");
+    let requests = machine.lab.server.requests();
+    let parts = requests.iter().filter(|asked| asked.contains(".data")).count();
+    assert!(parts <= 3, "{requests:?}");
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_refused_with_its_reason_and_what_is_right_is_kept() {
-    let machine = Machine::new(bytes(11, 2 << 20)).await;
-    let honest = fs::read(machine.lab.folder().join("public").join(&machine.path)).unwrap();
-    let data = machine.lab.folder().join("public").join(&machine.path);
-    let mut corrupt = honest.clone();
-    corrupt[honest.len() - 100] ^= 1;
+async fn bad_image_downloads_fail_with_a_reason_and_a_retry_succeeds() {
+    let machine = ImageFixture::new(random_bytes(11, 2 << 20)).await;
+    let original =
+        fs::read(machine.lab.channel_dir().join("public").join(&machine.data_path)).unwrap();
+    let data = machine.lab.channel_dir().join("public").join(&machine.data_path);
+    let mut corrupt = original.clone();
+    corrupt[original.len() - 100] ^= 1;
     fs::write(&data, &corrupt).unwrap();
-    let said = machine.stage(&machine.lab.remote()).await.unwrap_err();
-    assert!(said.contains("is not what was signed"), "{said}");
-    fs::write(&data, &honest[..honest.len() / 2]).unwrap();
-    let said = machine.stage(&machine.lab.remote()).await.unwrap_err();
-    assert!(said.contains("it ends before it should") || said.contains("another part"), "{said}");
-    for (vice, why) in [
-        (Vice::Status(404), "404"),
-        (Vice::NoParts, "and not a part"),
-        (Vice::WrongPart, "another part"),
-        (Vice::Compressed, "compressed"),
+    let message = machine.stage(&machine.lab.remote()).await.unwrap_err();
+    assert!(message.contains("is not what was signed"), "{message}");
+    fs::write(&data, &original[..original.len() / 2]).unwrap();
+    let message = machine.stage(&machine.lab.remote()).await.unwrap_err();
+    assert!(
+        message.contains("it ends before it should") || message.contains("another part"),
+        "{message}"
+    );
+    for (fault, expected) in [
+        (HttpFault::Status(404), "404"),
+        (HttpFault::IgnoreRange, "and not a part"),
+        (HttpFault::WrongRange, "another part"),
+        (HttpFault::Compressed, "compressed"),
     ] {
-        machine.lab.server.vice(".data", vice);
-        let said = machine.stage(&machine.lab.remote()).await.unwrap_err();
-        assert!(said.contains(why), "{said}");
-        machine.lab.server.repent();
+        machine.lab.server.inject_fault(".data", fault);
+        let message = machine.stage(&machine.lab.remote()).await.unwrap_err();
+        assert!(message.contains(expected), "{message}");
+        machine.lab.server.clear_faults();
     }
-    fs::write(&data, &honest).unwrap();
+    fs::write(&data, &original).unwrap();
     machine.stage(&machine.lab.remote()).await.unwrap();
-    assert!(machine.is_here());
+    assert!(machine.is_image_complete());
 }
 
 #[tokio::test]
-async fn pieces_of_another_image_are_not_the_image() {
-    let mut machine = Machine::new(bytes(12, 1 << 20)).await;
+async fn assembled_image_with_the_wrong_digest_is_discarded() {
+    let mut machine = ImageFixture::new(random_bytes(12, 1 << 20)).await;
     machine.image.sha256 = "0f".repeat(32);
-    let said = machine.stage(&machine.lab.remote()).await.unwrap_err();
-    assert!(said.contains("the pieces make an image with the SHA-256"), "{said}");
-    assert!(!machine.place.partial(Name::A).exists(), "the partial image must be removed");
+    let message = machine.stage(&machine.lab.remote()).await.unwrap_err();
+    assert!(message.contains("the pieces make an image with the SHA-256"), "{message}");
+    assert!(
+        !machine.storage.staging_dir(SlotName::A).exists(),
+        "the partial image must be removed"
+    );
 }
 
 #[tokio::test]
-async fn an_image_of_another_size_is_refused_before_anything_is_written() {
-    let machine = Machine::new(bytes(13, 1 << 20)).await;
+async fn size_mismatch_is_rejected_before_anything_is_written() {
+    let machine = ImageFixture::new(random_bytes(13, 1 << 20)).await;
     let larger = SystemImage { size: machine.image.size + 1, ..machine.image.clone() };
-    let said = Incoming::new(&machine.place, Name::A, &larger, &machine.index).unwrap_err();
-    assert!(said.to_string().contains("the index is of 1048576 bytes"), "{said}");
+    let message =
+        IncomingImage::new(&machine.storage, SlotName::A, &larger, &machine.index).unwrap_err();
+    assert!(message.to_string().contains("the index is of 1048576 bytes"), "{message}");
     let refused = machine.lab.open().await.unwrap().index(&larger).await.unwrap_err();
-    assert_eq!(refused.reason, Reason::Document, "{refused}");
-    assert!(!machine.place.partial(Name::A).exists());
+    assert_eq!(refused.kind, ChannelErrorKind::InvalidDocument, "{refused}");
+    assert!(!machine.storage.staging_dir(SlotName::A).exists());
 }
 
 #[tokio::test]
-async fn another_mirror_goes_on_where_one_has_stopped() {
-    let machine = Machine::new(bytes(14, 3 << 20)).await;
-    let mirror = Server::of(&machine.lab.folder().join("public")).await;
+async fn next_mirror_completes_a_truncated_image_download() {
+    let machine = ImageFixture::new(random_bytes(14, 3 << 20)).await;
+    let mirror = FileServer::serve(&machine.lab.channel_dir().join("public")).await;
     let urls = [machine.lab.server.url.clone(), mirror.url.clone()];
-    let remote = Remote::new(&urls, None, MANNERS).unwrap();
-    machine.lab.server.vice(".data", Vice::Short(1000));
+    let remote = MirrorTransport::new(&urls, None, DOWNLOAD_OPTIONS).unwrap();
+    machine.lab.server.inject_fault(".data", HttpFault::Truncated(1000));
     machine.stage(&remote).await.unwrap();
-    assert!(machine.is_here());
-    assert!(mirror.asked().iter().any(|asked| asked.contains(".data")));
+    assert!(machine.is_image_complete());
+    assert!(mirror.requests().iter().any(|asked| asked.contains(".data")));
 }
 
 #[tokio::test]
-async fn a_mirror_with_wrong_pieces_is_left_for_the_next() {
-    let machine = Machine::new(bytes(16, 3 << 20)).await;
-    let copy = machine.lab.dir.path().join("bad").join(&machine.path);
+async fn mirror_with_corrupt_chunks_is_skipped() {
+    let machine = ImageFixture::new(random_bytes(16, 3 << 20)).await;
+    let copy = machine.lab.dir.path().join("bad").join(&machine.data_path);
     fs::create_dir_all(copy.parent().unwrap()).unwrap();
-    let mut data = fs::read(machine.lab.folder().join("public").join(&machine.path)).unwrap();
+    let mut data =
+        fs::read(machine.lab.channel_dir().join("public").join(&machine.data_path)).unwrap();
     for byte in data.iter_mut().step_by(10_000) {
         *byte ^= 1;
     }
     fs::write(&copy, &data).unwrap();
-    let bad = Server::of(&machine.lab.dir.path().join("bad")).await;
+    let bad = FileServer::serve(&machine.lab.dir.path().join("bad")).await;
     let urls = [bad.url.clone(), machine.lab.server.url.clone()];
-    machine.stage(&Remote::new(&urls, None, MANNERS).unwrap()).await.unwrap();
-    assert!(machine.is_here());
-    assert!(!bad.asked().is_empty());
+    machine.stage(&MirrorTransport::new(&urls, None, DOWNLOAD_OPTIONS).unwrap()).await.unwrap();
+    assert!(machine.is_image_complete());
+    assert!(!bad.requests().is_empty());
 }
 
 #[tokio::test]
-async fn a_mirror_is_not_blamed_for_what_another_has_sent_of_a_part() {
-    let machine = Machine::new(bytes(17, 200_000)).await;
-    let copy = machine.lab.dir.path().join("bad").join(&machine.path);
+async fn good_mirror_is_not_blamed_for_corrupt_bytes_from_another_mirror() {
+    let machine = ImageFixture::new(random_bytes(17, 200_000)).await;
+    let copy = machine.lab.dir.path().join("bad").join(&machine.data_path);
     fs::create_dir_all(copy.parent().unwrap()).unwrap();
-    fs::write(&copy, vec![1; usize::try_from(machine.index.packed_size()).unwrap()]).unwrap();
-    let bad = Server::of(&machine.lab.dir.path().join("bad")).await;
-    bad.vice(".data", Vice::CutOnce(1000));
+    fs::write(&copy, vec![1; usize::try_from(machine.index.data_file_size()).unwrap()]).unwrap();
+    let bad = FileServer::serve(&machine.lab.dir.path().join("bad")).await;
+    bad.inject_fault(".data", HttpFault::CutOnce(1000));
     let good = &machine.lab.server;
     let urls = [bad.url.clone(), good.url.clone()];
-    machine.stage(&Remote::new(&urls, None, MANNERS).unwrap()).await.unwrap();
-    assert!(machine.is_here());
-    assert_eq!(bad.asked().len(), 1);
-    let parts: Vec<_> = good.asked().into_iter().filter(|asked| asked.contains(".data")).collect();
+    machine.stage(&MirrorTransport::new(&urls, None, DOWNLOAD_OPTIONS).unwrap()).await.unwrap();
+    assert!(machine.is_image_complete());
+    assert_eq!(bad.requests().len(), 1);
+    let parts: Vec<_> =
+        good.requests().into_iter().filter(|asked| asked.contains(".data")).collect();
     assert!(parts.len() == 2 && parts[0].contains("from 1000 to"), "{parts:?}");
     assert!(parts[1].contains("from 0 to"), "{parts:?}");
 }
 
 #[tokio::test]
-async fn one_mirror_that_hangs_up_once_is_asked_again() {
-    let machine = Machine::new(bytes(18, 200_000)).await;
-    machine.lab.server.vice(".data", Vice::CutOnce(1000));
+async fn only_mirror_is_retried_after_it_disconnects() {
+    let machine = ImageFixture::new(random_bytes(18, 200_000)).await;
+    machine.lab.server.inject_fault(".data", HttpFault::CutOnce(1000));
     machine.stage(&machine.lab.remote()).await.unwrap();
-    assert!(machine.is_here());
-    let asked = machine.lab.server.asked();
-    assert!(asked.iter().any(|asked| asked.contains(".data from 1000 to")), "{asked:?}");
+    assert!(machine.is_image_complete());
+    let requests = machine.lab.server.requests();
+    assert!(requests.iter().any(|asked| asked.contains(".data from 1000 to")), "{requests:?}");
 }
 
 #[tokio::test]
-async fn an_image_that_is_there_is_not_packed_again_and_a_mirror_has_it() {
-    let machine = Machine::new(bytes(15, 1 << 20)).await;
+async fn existing_image_is_reused_and_copied_to_mirrors() {
+    let machine = ImageFixture::new(random_bytes(15, 1 << 20)).await;
     let file = machine.lab.dir.path().join("image.erofs");
     let mut publisher = machine.lab.publisher();
     assert_eq!(publisher.put_image(&file, "12.9").unwrap(), machine.image);
@@ -257,9 +281,10 @@ async fn an_image_that_is_there_is_not_packed_again_and_a_mirror_has_it() {
     let copy = machine.lab.dir.path().join("copy");
     let root = machine.lab.dir.path().join("root.json");
     let remote = machine.lab.remote();
-    lockkeeper_publish::mirror::mirror(remote, &root, &copy).await.unwrap();
-    let one = fs::read(copy.join(&machine.path)).unwrap();
-    let other = fs::read(machine.lab.folder().join("public").join(&machine.path)).unwrap();
-    assert!(one == other);
-    assert_eq!(machine.index.packed_size(), one.len() as u64);
+    lockkeeper_publish::mirror::mirror_channel(remote, &root, &copy).await.unwrap();
+    let mirrored = fs::read(copy.join(&machine.data_path)).unwrap();
+    let original =
+        fs::read(machine.lab.channel_dir().join("public").join(&machine.data_path)).unwrap();
+    assert!(mirrored == original);
+    assert_eq!(machine.index.data_file_size(), mirrored.len() as u64);
 }

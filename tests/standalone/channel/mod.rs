@@ -5,13 +5,13 @@
 
 mod attacks;
 mod bucket;
+mod cincinnati;
 mod cli;
 mod fetching;
-mod following;
 mod images;
 mod lab;
 mod omaha;
 mod omaha_server;
-mod pacing;
 mod publishing;
 mod recalling;
+mod spool;

@@ -3,78 +3,83 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_config::settings::{Channel, Pacer};
+use lockkeeper_config::settings::{ChannelSettings, PacingServer};
 use lockkeeper_core::{
     channel::{
         omaha::{
-            news::News,
-            response::{Offer, Response},
-            when::When,
+            progress::UpdateProgress,
+            response::{OmahaOffer, OmahaResponse},
+            timing::UpdateCheckTiming,
         },
-        paced::Paced,
+        pacing::PacerResponse,
     },
-    cycle::state::Cause,
+    cycle::state::FailureCause,
 };
-use lockkeeper_download::omaha::{Client, Server, Update};
+use lockkeeper_download::omaha::{OmahaClient, OmahaServer, UpdateDemand};
 use semver::Version;
 use tempfile::TempDir;
 
 use super::{
-    lab::Lab,
-    omaha_server::{APP, Omaha, Status, TRACK, answer},
-    pacing::target,
+    cincinnati::paced_target,
+    lab::ChannelFixture,
+    omaha_server::{APP_ID, MockOmahaServer, TRACK, UpdateStatus, response_xml},
 };
 
-const NODE: &str = "00112233445566778899aabbccddeeff";
+const NODE_ID: &str = "00112233445566778899aabbccddeeff";
 
 /// A node's Omaha client and the mock server that it talks to.
-struct Talk {
+struct OmahaFixture {
     dir: TempDir,
-    omaha: Omaha,
-    client: Client,
-    server: Server,
+    omaha: MockOmahaServer,
+    client: OmahaClient,
+    server: OmahaServer,
 }
 
-impl Talk {
+impl OmahaFixture {
     async fn new() -> Self {
-        let (dir, omaha) = (tempfile::tempdir().unwrap(), Omaha::start().await);
-        let client = client(&dir, NODE);
-        let server = server(&omaha, APP);
+        let (dir, omaha) = (tempfile::tempdir().unwrap(), MockOmahaServer::start().await);
+        let client = new_client(&dir, NODE_ID);
+        let server = server_settings(&omaha, APP_ID);
         Self { dir, omaha, client, server }
     }
 
-    async fn ask(&self, current: &str) -> Result<Paced, String> {
+    async fn check_for_update(&self, current: &str) -> Result<PacerResponse, String> {
         self.client
-            .ask(&self.server, Some(&version(current)), Update::Wanted, When::Now)
+            .check_for_update(
+                &self.server,
+                Some(&version(current)),
+                UpdateDemand::Wanted,
+                UpdateCheckTiming::Now,
+            )
             .await
             .map_err(|error| error.to_string())
     }
 
     /// Runs an update check. Returns the versions that the server allows, and its reason if it
     /// holds the node back.
-    async fn asked(&self, current: &str) -> (Vec<String>, String) {
-        let paced = self.ask(current).await.unwrap();
+    async fn allowed_versions(&self, current: &str) -> (Vec<String>, String) {
+        let paced = self.check_for_update(current).await.unwrap();
         (paced.versions.iter().map(ToString::to_string).collect(), paced.why.unwrap_or_default())
     }
 
-    async fn tell(&self, news: &[News]) {
+    async fn report_progress(&self, news: &[UpdateProgress]) {
         for news in news {
-            self.client.tell(&self.server, *news).await.unwrap();
+            self.client.report_progress(&self.server, *news).await.unwrap();
         }
     }
 
-    fn status(&self) -> Status {
-        self.omaha.with(|fleet| fleet.nodes[NODE].status)
+    fn node_status(&self) -> UpdateStatus {
+        self.omaha.with_state(|fleet| fleet.nodes[NODE_ID].status)
     }
 }
 
-fn client(dir: &TempDir, node: &str) -> Client {
-    Client::new(node.to_owned(), "web-1".to_owned(), dir.path().join(node).join("omaha.json"))
+fn new_client(dir: &TempDir, node: &str) -> OmahaClient {
+    OmahaClient::new(node.to_owned(), "web-1".to_owned(), dir.path().join(node).join("omaha.json"))
 }
 
-fn server(omaha: &Omaha, app: &str) -> Server {
-    let pacer = Pacer::Omaha { url: omaha.url.clone(), app: app.to_owned() };
-    let channel = Channel {
+fn server_settings(omaha: &MockOmahaServer, app: &str) -> OmahaServer {
+    let pacer = PacingServer::Omaha { url: omaha.url.clone(), app: app.to_owned() };
+    let channel = ChannelSettings {
         name: TRACK.to_owned(),
         urls: Vec::new(),
         root: "/nonexistent".into(),
@@ -82,7 +87,7 @@ fn server(omaha: &Omaha, app: &str) -> Server {
         pacer: Some(pacer),
         within: None,
     };
-    Server::of(&channel).unwrap()
+    OmahaServer::from_settings(&channel).unwrap()
 }
 
 fn version(text: &str) -> Version {
@@ -90,150 +95,211 @@ fn version(text: &str) -> Version {
 }
 
 #[tokio::test]
-async fn of_what_the_channel_has_only_what_the_server_offers_is_taken() {
-    let lab = Lab::new().await;
+async fn node_takes_only_the_channel_release_that_the_server_offers() {
+    let lab = ChannelFixture::new().await;
     lab.publish("1.1.0").await;
     lab.publish("1.2.0").await;
-    let talk = Talk::new().await;
-    let one = version("1.0.0");
-    talk.omaha.offer("1.1.0");
-    talk.omaha.with(|fleet| fleet.poll = Some(900));
-    let paced = talk.ask("1.0.0").await.unwrap();
+    let fixture = OmahaFixture::new().await;
+    let current = version("1.0.0");
+    fixture.omaha.offer("1.1.0");
+    fixture.omaha.with_state(|fleet| fleet.poll_seconds = Some(900));
+    let paced = fixture.check_for_update("1.0.0").await.unwrap();
     assert_eq!(paced.wait, Some(900));
-    let by = talk.omaha.url.clone();
-    let (found, held) = target(&lab, &one, paced).await;
+    let server_url = fixture.omaha.url.clone();
+    let (found, held) = paced_target(&lab, &current, paced).await;
     assert_eq!(found.as_deref(), Some("1.1.0"));
-    assert_eq!(held, [format!("1.2.0 is not what {by} lets this node have now: it offers 1.1.0")]);
+    assert_eq!(
+        held,
+        [format!("1.2.0 is not what {server_url} lets this node have now: it offers 1.1.0")]
+    );
     // The server cannot make the node take an unsigned release or an older one.
     for other in ["9.0.0", "0.9.0"] {
-        let paced = Paced { versions: [version(other)].into(), ..Paced::default() };
-        assert_eq!(target(&lab, &one, paced).await.0, None);
+        let paced = PacerResponse { versions: [version(other)].into(), ..PacerResponse::default() };
+        assert_eq!(paced_target(&lab, &current, paced).await.0, None);
     }
-    talk.omaha.is_content();
-    assert_eq!(talk.omaha.with(|fleet| fleet.pings), 1);
+    fixture.omaha.assert_no_violations();
+    assert_eq!(fixture.omaha.with_state(|fleet| fleet.pings), 1);
 }
 
 #[tokio::test]
-async fn an_update_goes_from_its_offer_to_its_end_though_the_server_is_asked_on_the_way() {
-    let talk = Talk::new().await;
-    talk.omaha.offer("1.1.0");
-    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"]);
-    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"], "a granted update must be offered again");
-    talk.tell(&[News::Begun, News::Downloaded]).await;
-    assert_eq!(talk.status(), Status::Downloaded);
+async fn update_completes_despite_repeated_checks_on_the_way() {
+    let fixture = OmahaFixture::new().await;
+    fixture.omaha.offer("1.1.0");
+    assert_eq!(fixture.allowed_versions("1.0.0").await.0, ["1.1.0"]);
+    assert_eq!(
+        fixture.allowed_versions("1.0.0").await.0,
+        ["1.1.0"],
+        "a granted update must be offered again"
+    );
+    fixture.report_progress(&[UpdateProgress::DownloadStarted, UpdateProgress::Downloaded]).await;
+    assert_eq!(fixture.node_status(), UpdateStatus::Downloaded);
     // The node checks again while it waits for its window. A new client simulates a restart of the
     // agent.
-    let again = Client::new(
-        NODE.to_owned(),
+    let restarted_client = OmahaClient::new(
+        NODE_ID.to_owned(),
         "web-1".to_owned(),
-        talk.dir.path().join(NODE).join("omaha.json"),
+        fixture.dir.path().join(NODE_ID).join("omaha.json"),
     );
-    let paced =
-        again.ask(&talk.server, Some(&version("1.0.0")), Update::Wanted, When::Now).await.unwrap();
+    let paced = restarted_client
+        .check_for_update(
+            &fixture.server,
+            Some(&version("1.0.0")),
+            UpdateDemand::Wanted,
+            UpdateCheckTiming::Now,
+        )
+        .await
+        .unwrap();
     assert_eq!(paced.versions, [version("1.1.0")].into());
-    talk.tell(&[News::Installed]).await;
-    talk.client.healthy(&talk.server, Some(&version("1.0.0"))).await.unwrap();
-    assert_eq!(talk.status(), Status::Installed, "the release is not completely installed yet");
-    talk.client.healthy(&talk.server, Some(&version("1.1.0"))).await.unwrap();
-    assert_eq!(talk.status(), Status::Complete);
-    assert_eq!(talk.omaha.heard(), ["13/1/0", "14/1/0", "800/1/0", "3/2/0"]);
-    assert_eq!(talk.asked("1.1.0").await, (vec![], String::new()));
-    assert_eq!(talk.omaha.heard(), Vec::<String>::new(), "a finished update must send no more events");
-    talk.omaha.is_content();
+    fixture.report_progress(&[UpdateProgress::Installed]).await;
+    fixture.client.report_healthy(&fixture.server, Some(&version("1.0.0"))).await.unwrap();
+    assert_eq!(
+        fixture.node_status(),
+        UpdateStatus::Installed,
+        "the release is not completely installed yet"
+    );
+    fixture.client.report_healthy(&fixture.server, Some(&version("1.1.0"))).await.unwrap();
+    assert_eq!(fixture.node_status(), UpdateStatus::Complete);
+    assert_eq!(fixture.omaha.take_events(), ["13/1/0", "14/1/0", "800/1/0", "3/2/0"]);
+    assert_eq!(fixture.allowed_versions("1.1.0").await, (vec![], String::new()));
+    assert_eq!(
+        fixture.omaha.take_events(),
+        Vec::<String>::new(),
+        "a finished update must send no more events"
+    );
+    fixture.omaha.assert_no_violations();
 }
 
 #[tokio::test]
-async fn an_end_that_was_not_heard_is_told_with_the_next_check() {
-    let talk = Talk::new().await;
-    talk.omaha.offer("1.1.0");
-    talk.asked("1.0.0").await;
-    talk.tell(&[News::Begun]).await;
-    talk.omaha.with(|fleet| fleet.instead = Some(("503 Later", "X: y".to_owned(), vec![])));
+async fn lost_completion_event_is_resent_with_the_next_check() {
+    let fixture = OmahaFixture::new().await;
+    fixture.omaha.offer("1.1.0");
+    fixture.allowed_versions("1.0.0").await;
+    fixture.report_progress(&[UpdateProgress::DownloadStarted]).await;
+    fixture.omaha.with_state(|fleet| {
+        fleet.response_override = Some(("503 Later", "X: y".to_owned(), vec![]))
+    });
     let current = Some(version("1.1.0"));
-    let said = talk.client.healthy(&talk.server, current.as_ref()).await.unwrap_err().to_string();
-    assert!(said.contains("503"), "{said}");
-    talk.omaha.with(|fleet| {
-        fleet.instead = None;
-        fleet.heard.clear();
+    let message = fixture
+        .client
+        .report_healthy(&fixture.server, current.as_ref())
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(message.contains("503"), "{message}");
+    fixture.omaha.with_state(|fleet| {
+        fleet.response_override = None;
+        fleet.received_events.clear();
         // The mock processed the event before it returned 503. Reset the status as if the event had
         // been lost.
-        fleet.nodes.get_mut(NODE).unwrap().status = Status::Downloading;
+        fleet.nodes.get_mut(NODE_ID).unwrap().status = UpdateStatus::Downloading;
     });
-    assert_eq!(talk.asked("1.1.0").await.0, Vec::<String>::new());
-    assert_eq!(talk.omaha.heard(), ["3/2/0"]);
-    assert_eq!(talk.status(), Status::Complete);
-    talk.omaha.is_content();
+    assert_eq!(fixture.allowed_versions("1.1.0").await.0, Vec::<String>::new());
+    assert_eq!(fixture.omaha.take_events(), ["3/2/0"]);
+    assert_eq!(fixture.node_status(), UpdateStatus::Complete);
+    fixture.omaha.assert_no_violations();
 }
 
 #[tokio::test]
-async fn a_node_that_is_held_back_says_why_and_goes_when_another_is_done() {
-    let talk = Talk::new().await;
-    let other = client(&talk.dir, "ffeeddccbbaa99887766554433221100");
-    talk.omaha.offer("1.1.0");
-    talk.omaha.with(|fleet| fleet.most = 1);
-    let one = version("1.0.0");
-    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"]);
-    let held = other.ask(&talk.server, Some(&one), Update::Wanted, When::Now).await.unwrap();
+async fn held_back_node_reports_the_reason_and_proceeds_after_another_finishes() {
+    let fixture = OmahaFixture::new().await;
+    let other = new_client(&fixture.dir, "ffeeddccbbaa99887766554433221100");
+    fixture.omaha.offer("1.1.0");
+    fixture.omaha.with_state(|fleet| fleet.max_concurrent_updates = 1);
+    let current = version("1.0.0");
+    assert_eq!(fixture.allowed_versions("1.0.0").await.0, ["1.1.0"]);
+    let held = other
+        .check_for_update(
+            &fixture.server,
+            Some(&current),
+            UpdateDemand::Wanted,
+            UpdateCheckTiming::Now,
+        )
+        .await
+        .unwrap();
     assert_eq!(
         (held.versions.len(), held.why.as_deref()),
         (0, Some("enough other nodes are being updated"))
     );
-    talk.tell(&[News::Begun, News::Failed(Cause::Health), News::RolledBack]).await;
-    assert_eq!(talk.omaha.heard(), ["13/1/0", "3/0/1", "3/0/44"]);
-    let granted = other.ask(&talk.server, Some(&one), Update::Wanted, When::Now).await.unwrap();
+    fixture
+        .report_progress(&[
+            UpdateProgress::DownloadStarted,
+            UpdateProgress::Failed(FailureCause::Health),
+            UpdateProgress::RolledBack,
+        ])
+        .await;
+    assert_eq!(fixture.omaha.take_events(), ["13/1/0", "3/0/1", "3/0/44"]);
+    let granted = other
+        .check_for_update(
+            &fixture.server,
+            Some(&current),
+            UpdateDemand::Wanted,
+            UpdateCheckTiming::Now,
+        )
+        .await
+        .unwrap();
     assert_eq!(granted.versions, [version("1.1.0")].into());
-    talk.omaha.with(|fleet| fleet.enabled = false);
-    let (versions, why) = talk.asked("1.0.0").await;
+    fixture.omaha.with_state(|fleet| fleet.enabled = false);
+    let (versions, why) = fixture.allowed_versions("1.0.0").await;
     assert_eq!((versions.len(), why.as_str()), (0, "it lets nobody update at this time"));
-    talk.omaha.is_content();
+    fixture.omaha.assert_no_violations();
 }
 
 #[tokio::test]
-async fn what_the_node_does_not_take_is_given_up() {
-    let talk = Talk::new().await;
-    let one = version("1.0.0");
-    talk.omaha.offer("1.1.0");
-    talk.asked("1.0.0").await;
+async fn offer_that_the_node_does_not_take_is_reported_as_failed() {
+    let fixture = OmahaFixture::new().await;
+    let current = version("1.0.0");
+    fixture.omaha.offer("1.1.0");
+    fixture.allowed_versions("1.0.0").await;
     // The node has no target: the channel lacks the offered release, or the node's configuration
     // excludes it.
     for _ in 0..2 {
-        talk.client.looked(&talk.server, Some(&one), None).await.unwrap();
+        fixture.client.report_channel_check(&fixture.server, Some(&current), None).await.unwrap();
     }
-    assert_eq!(talk.omaha.heard(), ["3/0/1"], "the failure must be reported only once");
-    assert_eq!(talk.status(), Status::Error, "the server must be free to update another node");
-    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"]);
-    talk.tell(&[News::Begun]).await;
+    assert_eq!(fixture.omaha.take_events(), ["3/0/1"], "the failure must be reported only once");
+    assert_eq!(
+        fixture.node_status(),
+        UpdateStatus::Error,
+        "the server must be free to update another node"
+    );
+    assert_eq!(fixture.allowed_versions("1.0.0").await.0, ["1.1.0"]);
+    fixture.report_progress(&[UpdateProgress::DownloadStarted]).await;
     // The release is recalled after its download has started.
-    talk.client.looked(&talk.server, Some(&one), None).await.unwrap();
-    assert_eq!(talk.omaha.heard(), ["13/1/0", "3/0/1"]);
-    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"], "the server must not wait for the abandoned update");
+    fixture.client.report_channel_check(&fixture.server, Some(&current), None).await.unwrap();
+    assert_eq!(fixture.omaha.take_events(), ["13/1/0", "3/0/1"]);
+    assert_eq!(
+        fixture.allowed_versions("1.0.0").await.0,
+        ["1.1.0"],
+        "the server must not wait for the abandoned update"
+    );
     // If the server waits for an update that the node has no record of, the node reports that
     // update as failed.
-    talk.omaha.with(|fleet| fleet.nodes.get_mut(NODE).unwrap().status = Status::Downloading);
-    fs::remove_file(talk.dir.path().join(NODE).join("omaha.json")).unwrap();
-    let (versions, why) = talk.asked("1.0.0").await;
+    fixture.omaha.with_state(|fleet| {
+        fleet.nodes.get_mut(NODE_ID).unwrap().status = UpdateStatus::Downloading
+    });
+    fs::remove_file(fixture.dir.path().join(NODE_ID).join("omaha.json")).unwrap();
+    let (versions, why) = fixture.allowed_versions("1.0.0").await;
     assert!(versions.is_empty() && why.contains("is told otherwise"), "{why}");
-    assert_eq!(talk.omaha.heard(), ["3/0/1"]);
-    assert_eq!(talk.asked("1.0.0").await.0, ["1.1.0"]);
-    talk.omaha.is_content();
+    assert_eq!(fixture.omaha.take_events(), ["3/0/1"]);
+    assert_eq!(fixture.allowed_versions("1.0.0").await.0, ["1.1.0"]);
+    fixture.omaha.assert_no_violations();
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_answer_as_it_should_is_no_leave() {
-    let talk = Talk::new().await;
-    talk.omaha.offer("1.1.0");
+async fn invalid_server_response_does_not_permit_an_update() {
+    let fixture = OmahaFixture::new().await;
+    fixture.omaha.offer("1.1.0");
     let ok = |inner: &str| {
         let update = format!("<updatecheck status=\"ok\">{inner}</updatecheck>");
-        answer(APP, "ok", &update).into_bytes()
+        response_xml(APP_ID, "ok", &update).into_bytes()
     };
-    let elsewhere = format!("Location: {}", talk.omaha.url);
+    let elsewhere = format!("Location: {}", fixture.omaha.url);
     let bomb = format!(
         "<!DOCTYPE r [<!ENTITY a \"{}\"><!ENTITY b \"{}\">]>&b;",
         "a".repeat(1000),
         "&a;".repeat(1000)
     );
     let plain = || "X: y".to_owned();
-    for (status, header, body, why) in [
+    for (status, header, body, expected) in [
         ("500 No", plain(), vec![], "500"),
         ("204 Empty", plain(), vec![], "204"),
         ("302 Found", elsewhere.clone(), vec![], "302"),
@@ -242,71 +308,99 @@ async fn a_server_that_does_not_answer_as_it_should_is_no_leave() {
         ("200 OK", plain(), b"<html>".to_vec(), "no response of Omaha"),
         ("200 OK", plain(), vec![0xff, 0xfe], "no text"),
         ("200 OK", plain(), bomb.into_bytes(), "document type"),
-        ("200 OK", plain(), answer("other", "ok", "").into_bytes(), "application \"other\""),
+        ("200 OK", plain(), response_xml("other", "ok", "").into_bytes(), "application \"other\""),
         ("200 OK", plain(), ok(""), "does not say which"),
         ("200 OK", plain(), ok("<manifest version=\"1\"/>"), "no version"),
-        ("200 OK", plain(), answer(APP, "error-odd", "").into_bytes(), "\"error-odd\""),
+        ("200 OK", plain(), response_xml(APP_ID, "error-odd", "").into_bytes(), "\"error-odd\""),
     ] {
-        talk.omaha.with(|fleet| fleet.instead = Some((status, header, body)));
-        let said = talk.ask("1.0.0").await.unwrap_err();
-        assert!(said.contains(why) && said.contains(talk.omaha.url.as_str()), "{said}");
-        assert!(!talk.dir.path().join(NODE).exists(), "no offer must be stored: {said}");
+        fixture.omaha.with_state(|fleet| fleet.response_override = Some((status, header, body)));
+        let message = fixture.check_for_update("1.0.0").await.unwrap_err();
+        assert!(
+            message.contains(expected) && message.contains(fixture.omaha.url.as_str()),
+            "{message}"
+        );
+        assert!(!fixture.dir.path().join(NODE_ID).exists(), "no offer must be stored: {message}");
     }
-    talk.omaha.with(|fleet| fleet.instead = None);
-    let stranger = server(&talk.omaha, "{00000000-0000-0000-0000-000000000000}");
-    let said =
-        talk.client.ask(&stranger, None, Update::Wanted, When::Now).await.unwrap_err().to_string();
-    assert!(said.contains("does not know the application, or has no such track"), "{said}");
-    talk.omaha.is_content();
+    fixture.omaha.with_state(|fleet| fleet.response_override = None);
+    let unknown_app = server_settings(&fixture.omaha, "{00000000-0000-0000-0000-000000000000}");
+    let message = fixture
+        .client
+        .check_for_update(&unknown_app, None, UpdateDemand::Wanted, UpdateCheckTiming::Now)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(message.contains("does not know the application, or has no such track"), "{message}");
+    fixture.omaha.assert_no_violations();
 }
 
 #[test]
-fn recorded_answers_are_understood() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/standalone/channel/exchanges");
+fn recorded_responses_are_parsed() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/standalone/channel/exchanges");
     let read = |name: &str| {
-        let text = fs::read(folder.join(name).with_extension("xml")).unwrap();
-        Response::parse(&text, APP).unwrap()
+        let text = fs::read(dir.join(name).with_extension("xml")).unwrap();
+        OmahaResponse::parse(&text, APP_ID).unwrap()
     };
-    assert_eq!(read("offer").offer(), Ok(Offer::Release(version("1.1.0"))));
-    assert_eq!(read("noupdate").offer(), Ok(Offer::Nothing(None)));
+    assert_eq!(read("offer").offer(), Ok(OmahaOffer::Release(version("1.1.0"))));
+    assert_eq!(read("noupdate").offer(), Ok(OmahaOffer::NoUpdate(None)));
     let held = "enough nodes were let go in this period";
-    assert_eq!(read("held").offer(), Ok(Offer::Nothing(Some(held))));
-    assert_eq!((read("underway").offer(), read("underway").heard), (Ok(Offer::Underway), 1));
-    assert_eq!(read("polled").offer(), Ok(Offer::Release(version("2026.9.0"))));
-    assert_eq!(read("polled").check.unwrap().wait, Some(7200));
+    assert_eq!(read("held").offer(), Ok(OmahaOffer::NoUpdate(Some(held))));
+    assert_eq!(
+        (read("underway").offer(), read("underway").acknowledged_events),
+        (Ok(OmahaOffer::InProgress), 1)
+    );
+    assert_eq!(read("polled").offer(), Ok(OmahaOffer::Release(version("2026.9.0"))));
+    assert_eq!(read("polled").check.unwrap().poll_seconds, Some(7200));
     let unknown = read("unknown").offer().unwrap_err().to_string();
     assert!(unknown.ends_with("(error-unknownApplicationOrGroup)"), "{unknown}");
 }
 
 #[tokio::test]
-async fn a_node_asks_when_it_may_begin_and_goes_on_with_what_it_was_offered() {
-    let talk = Talk::new().await;
-    talk.omaha.offer("1.1.0");
-    let one = version("1.0.0");
-    let asked =
-        async |when| talk.client.ask(&talk.server, Some(&one), Update::Wanted, when).await.unwrap();
-    let paced = asked(When::Later(None)).await;
+async fn update_check_waits_for_the_window_and_an_accepted_offer_outlasts_it() {
+    let fixture = OmahaFixture::new().await;
+    fixture.omaha.offer("1.1.0");
+    let current = version("1.0.0");
+    let check = async |when| {
+        fixture
+            .client
+            .check_for_update(&fixture.server, Some(&current), UpdateDemand::Wanted, when)
+            .await
+            .unwrap()
+    };
+    let paced = check(UpdateCheckTiming::Later(None)).await;
     assert_eq!(paced.why.as_deref(), Some("it is asked when this node may be updated"));
     assert!(paced.versions.is_empty());
-    assert_eq!(talk.status(), Status::Unknown, "the server must not grant an update hours before the window");
-    assert_eq!(asked(When::Now).await.versions, [version("1.1.0")].into());
-    talk.tell(&[News::Begun, News::Downloaded]).await;
+    assert_eq!(
+        fixture.node_status(),
+        UpdateStatus::Unknown,
+        "the server must not grant an update hours before the window"
+    );
+    assert_eq!(check(UpdateCheckTiming::Now).await.versions, [version("1.1.0")].into());
+    fixture.report_progress(&[UpdateProgress::DownloadStarted, UpdateProgress::Downloaded]).await;
     // The window closes before the node gets a slot. The offer must remain valid.
-    assert_eq!(asked(When::Later(None)).await.versions, [version("1.1.0")].into());
-    talk.omaha.is_content();
+    assert_eq!(check(UpdateCheckTiming::Later(None)).await.versions, [version("1.1.0")].into());
+    fixture.omaha.assert_no_violations();
 }
 
 #[tokio::test]
-async fn a_node_that_would_take_nothing_only_says_that_it_is_there() {
-    let talk = Talk::new().await;
-    talk.omaha.offer("1.1.0");
-    let paced = talk
+async fn node_that_wants_no_update_only_sends_a_ping() {
+    let fixture = OmahaFixture::new().await;
+    fixture.omaha.offer("1.1.0");
+    let paced = fixture
         .client
-        .ask(&talk.server, Some(&version("1.0.0")), Update::NotWanted, When::Now)
+        .check_for_update(
+            &fixture.server,
+            Some(&version("1.0.0")),
+            UpdateDemand::NotWanted,
+            UpdateCheckTiming::Now,
+        )
         .await
         .unwrap();
     assert!(paced.versions.is_empty());
-    assert_eq!(talk.status(), Status::Unknown, "the node must not count towards the limit of concurrent updates");
-    assert_eq!(talk.omaha.with(|fleet| fleet.pings), 1);
-    talk.omaha.is_content();
+    assert_eq!(
+        fixture.node_status(),
+        UpdateStatus::Unknown,
+        "the node must not count towards the limit of concurrent updates"
+    );
+    assert_eq!(fixture.omaha.with_state(|fleet| fleet.pings), 1);
+    fixture.omaha.assert_no_violations();
 }

@@ -16,48 +16,48 @@ use tokio::{
 use url::Url;
 
 /// A made-up application id, because Nebraska has special handling for Flatcar's id.
-pub const APP: &str = "{5f1d6b0a-2c4e-4f7a-9b1c-3d2e8a7c6f01}";
+pub const APP_ID: &str = "{5f1d6b0a-2c4e-4f7a-9b1c-3d2e8a7c6f01}";
 pub const TRACK: &str = "stable";
 const PATH: &str = "/v1/update/";
 
 /// A running mock Omaha server, which stops when dropped.
-pub struct Omaha {
+pub struct MockOmahaServer {
     pub url: Url,
-    fleet: Arc<Mutex<Fleet>>,
+    state: Arc<Mutex<MockServerState>>,
     task: JoinHandle<()>,
 }
 
 /// The mock server's settings, and its records of nodes and requests.
 #[derive(Debug)]
-pub struct Fleet {
+pub struct MockServerState {
     /// The release that the server offers to nodes.
     pub package: Option<Version>,
     /// The maximum number of nodes that may update at the same time.
-    pub most: usize,
+    pub max_concurrent_updates: usize,
     /// Whether the server grants updates at all.
     pub enabled: bool,
     /// The `PollInterval` to send with an offer, in seconds.
-    pub poll: Option<u64>,
+    pub poll_seconds: Option<u64>,
     /// Replaces the normal HTTP response: the status code with its reason phrase, one header, and
     /// the body.
-    pub instead: Option<(&'static str, String, Vec<u8>)>,
-    pub nodes: BTreeMap<String, Node>,
+    pub response_override: Option<(&'static str, String, Vec<u8>)>,
+    pub nodes: BTreeMap<String, NodeState>,
     /// Each event received, as `eventtype/eventresult/errorcode`.
-    pub heard: Vec<String>,
+    pub received_events: Vec<String>,
     pub pings: usize,
     /// The protocol violations found in requests.
-    pub complaints: Vec<String>,
+    pub violations: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Node {
+pub struct NodeState {
     pub version: String,
-    pub status: Status,
+    pub status: UpdateStatus,
     pub granted: Option<Version>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Status {
+pub enum UpdateStatus {
     #[default]
     Unknown,
     Granted,
@@ -69,60 +69,60 @@ pub enum Status {
     OnHold,
 }
 
-impl Drop for Omaha {
+impl Drop for MockOmahaServer {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Omaha {
+impl MockOmahaServer {
     pub async fn start() -> Self {
-        let fleet = Fleet {
+        let state = MockServerState {
             package: None,
-            most: usize::MAX,
+            max_concurrent_updates: usize::MAX,
             enabled: true,
-            poll: None,
-            instead: None,
+            poll_seconds: None,
+            response_override: None,
             nodes: BTreeMap::new(),
-            heard: Vec::new(),
+            received_events: Vec::new(),
             pings: 0,
-            complaints: Vec::new(),
+            violations: Vec::new(),
         };
-        let fleet = Arc::new(Mutex::new(fleet));
+        let state = Arc::new(Mutex::new(state));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let served = Arc::clone(&fleet);
+        let served = Arc::clone(&state);
         let task = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                tokio::spawn(serve(Arc::clone(&served), stream));
+                tokio::spawn(serve_request(Arc::clone(&served), stream));
             }
         });
         let url = Url::parse(&format!("http://localhost:{port}{PATH}")).unwrap();
-        Self { url, fleet, task }
+        Self { url, state, task }
     }
 
-    pub fn with<T>(&self, change: impl FnOnce(&mut Fleet) -> T) -> T {
-        change(&mut self.fleet.lock().unwrap())
+    pub fn with_state<T>(&self, change: impl FnOnce(&mut MockServerState) -> T) -> T {
+        change(&mut self.state.lock().unwrap())
     }
 
     pub fn offer(&self, version: &str) {
-        self.with(|fleet| fleet.package = Some(Version::parse(version).unwrap()));
+        self.with_state(|fleet| fleet.package = Some(Version::parse(version).unwrap()));
     }
 
     /// Returns the events received since the previous call.
-    pub fn heard(&self) -> Vec<String> {
-        self.with(|fleet| std::mem::take(&mut fleet.heard))
+    pub fn take_events(&self) -> Vec<String> {
+        self.with_state(|fleet| std::mem::take(&mut fleet.received_events))
     }
 
     /// Asserts that no request has violated the Omaha protocol.
-    pub fn is_content(&self) {
-        self.with(|fleet| assert!(fleet.complaints.is_empty(), "{:?}", fleet.complaints));
+    pub fn assert_no_violations(&self) {
+        self.with_state(|fleet| assert!(fleet.violations.is_empty(), "{:?}", fleet.violations));
     }
 }
 
 /// Serves one HTTP request. Returns `None` if the client disconnects or the request is malformed.
-async fn serve(fleet: Arc<Mutex<Fleet>>, mut stream: TcpStream) -> Option<()> {
+async fn serve_request(state: Arc<Mutex<MockServerState>>, mut stream: TcpStream) -> Option<()> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.ok()?);
@@ -132,15 +132,19 @@ async fn serve(fleet: Arc<Mutex<Fleet>>, mut stream: TcpStream) -> Option<()> {
     let mut body = vec![0; field("content-length:")?.parse().ok()?];
     stream.read_exact(&mut body).await.ok()?;
     let (status, extra, body) = {
-        let mut fleet = fleet.lock().unwrap();
+        let mut state = state.lock().unwrap();
         if !head.starts_with(&format!("post {PATH} http/1.1")) {
-            fleet.complaints.push(head.lines().next().unwrap_or_default().to_owned());
+            state.violations.push(head.lines().next().unwrap_or_default().to_owned());
         }
         if field("content-type:") != Some("text/xml") {
-            fleet.complaints.push(format!("content-type {:?}", field("content-type:")));
+            state.violations.push(format!("content-type {:?}", field("content-type:")));
         }
-        let answer = fleet.answer(&body);
-        fleet.instead.clone().unwrap_or(("200 OK", "X: y".to_owned(), answer.into_bytes()))
+        let response = state.handle_request(&body);
+        state.response_override.clone().unwrap_or((
+            "200 OK",
+            "X: y".to_owned(),
+            response.into_bytes(),
+        ))
     };
     let head = format!("HTTP/1.1 {status}\r\nConnection: close\r\n{extra}\r\n\r\n");
     stream.write_all(head.as_bytes()).await.ok()?;
@@ -149,9 +153,9 @@ async fn serve(fleet: Arc<Mutex<Fleet>>, mut stream: TcpStream) -> Option<()> {
 }
 
 /// An XML element: its path from the root, and its attributes.
-type Element = (String, BTreeMap<String, String>);
+type XmlElement = (String, BTreeMap<String, String>);
 
-pub fn elements(text: &[u8]) -> Vec<Element> {
+pub fn parse_elements(text: &[u8]) -> Vec<XmlElement> {
     let mut reader = Reader::from_str(std::str::from_utf8(text).unwrap());
     let (mut path, mut found) = (Vec::new(), Vec::new());
     loop {
@@ -176,7 +180,7 @@ pub fn elements(text: &[u8]) -> Vec<Element> {
     }
 }
 
-const REQUIRED: [(&str, &[&str]); 6] = [
+const REQUIRED_ATTRIBUTES: [(&str, &[&str]); 6] = [
     (
         "request",
         &["protocol", "version", "installsource", "ismachine", "requestid", "sessionid", "userid"],
@@ -187,76 +191,89 @@ const REQUIRED: [(&str, &[&str]); 6] = [
     ("request/app/updatecheck", &[]),
     ("request/app/event", &["eventtype", "eventresult", "errorcode", "previousversion"]),
 ];
-const GUIDS: [&str; 4] = ["requestid", "sessionid", "userid", "bootid"];
+const GUID_ATTRIBUTES: [&str; 4] = ["requestid", "sessionid", "userid", "bootid"];
 
-impl Fleet {
-    fn answer(&mut self, body: &[u8]) -> String {
-        let elements = elements(body);
-        for (path, has) in &elements {
-            let Some((_, required)) = REQUIRED.iter().find(|(known, _)| known == path) else {
-                self.complaints.push(format!("unknown element {path}"));
+impl MockServerState {
+    fn handle_request(&mut self, body: &[u8]) -> String {
+        let elements = parse_elements(body);
+        for (path, attributes) in &elements {
+            let Some((_, required)) = REQUIRED_ATTRIBUTES.iter().find(|(known, _)| known == path)
+            else {
+                self.violations.push(format!("unknown element {path}"));
                 continue;
             };
             let missing =
-                required.iter().filter(|name| has.get(**name).is_none_or(String::is_empty));
-            self.complaints.extend(missing.map(|name| format!("{path} has no {name}")));
-            let odd = GUIDS.iter().filter_map(|name| has.get(*name)).filter(|text| !is_guid(text));
-            self.complaints.extend(odd.map(|text| format!("{text} is not a GUID")));
+                required.iter().filter(|name| attributes.get(**name).is_none_or(String::is_empty));
+            self.violations.extend(missing.map(|name| format!("{path} has no {name}")));
+            let malformed = GUID_ATTRIBUTES
+                .iter()
+                .filter_map(|name| attributes.get(*name))
+                .filter(|text| !is_guid(text));
+            self.violations.extend(malformed.map(|text| format!("{text} is not a GUID")));
         }
-        let of = |name: &'static str| {
+        let elements_at = |name: &'static str| {
             elements.iter().filter(move |(path, _)| path == name).map(|(_, has)| has)
         };
-        if of("request").next().is_none_or(|has| has["protocol"] != "3.0") {
-            self.complaints.push("the protocol version is not 3.0".to_owned());
+        if elements_at("request").next().is_none_or(|has| has["protocol"] != "3.0") {
+            self.violations.push("the protocol version is not 3.0".to_owned());
         }
-        let app = of("request/app").next().unwrap();
+        let app = elements_at("request/app").next().unwrap();
         let (id, track, machine) = (&app["appid"], &app["track"], &app["machineid"]);
-        if id != APP || track != TRACK {
+        if id != APP_ID || track != TRACK {
             let internal = "<updatecheck status=\"error-internal\"/>";
-            return answer(id, "error-unknownApplicationOrGroup", internal);
+            return response_xml(id, "error-unknownApplicationOrGroup", internal);
         }
         let mut node = self.nodes.get(machine).cloned().unwrap_or_default();
         let mut inner = String::new();
-        for event in of("request/app/event") {
-            self.take(&mut node, event);
+        for event in elements_at("request/app/event") {
+            self.handle_event(&mut node, event);
             inner += "<event status=\"ok\"/>";
         }
-        if of("request/app/ping").any(|ping| ping["active"] == "1") {
+        if elements_at("request/app/ping").any(|ping| ping["active"] == "1") {
             self.pings += 1;
             node.version.clone_from(&app["version"]);
             inner += "<ping status=\"ok\"/>";
         }
-        let asks = of("request/app/updatecheck").next().is_some();
-        let checked = if asks { self.check(&mut node) } else { ("ok", String::new()) };
+        let has_update_check = elements_at("request/app/updatecheck").next().is_some();
+        let checked = if has_update_check {
+            self.handle_update_check(&mut node)
+        } else {
+            ("ok", String::new())
+        };
         self.nodes.insert(machine.clone(), node);
-        answer(id, checked.0, &(inner + &checked.1))
+        response_xml(id, checked.0, &(inner + &checked.1))
     }
 
-    fn take(&mut self, node: &mut Node, event: &BTreeMap<String, String>) {
+    fn handle_event(&mut self, node: &mut NodeState, event: &BTreeMap<String, String>) {
         let number = |name: &str| event[name].as_str();
-        let known = [number("eventtype"), number("eventresult"), number("errorcode")];
-        self.heard.push(known.join("/"));
-        let under_way =
-            [Status::Granted, Status::Downloading, Status::Downloaded, Status::Installed];
-        if !under_way.contains(&node.status) {
+        let codes = [number("eventtype"), number("eventresult"), number("errorcode")];
+        self.received_events.push(codes.join("/"));
+        let in_progress = [
+            UpdateStatus::Granted,
+            UpdateStatus::Downloading,
+            UpdateStatus::Downloaded,
+            UpdateStatus::Installed,
+        ];
+        if !in_progress.contains(&node.status) {
             return;
         }
-        node.status = match known {
-            ["13", "1", "0"] => Status::Downloading,
-            ["14", "1", "0"] => Status::Downloaded,
-            ["800", "1", "0"] => Status::Installed,
-            ["3", "1", "0"] => Status::Complete,
+        node.status = match codes {
+            ["13", "1", "0"] => UpdateStatus::Downloading,
+            ["14", "1", "0"] => UpdateStatus::Downloaded,
+            ["800", "1", "0"] => UpdateStatus::Installed,
+            ["3", "1", "0"] => UpdateStatus::Complete,
             ["3", "2", "0"] => {
                 if node.version != event["previousversion"] {
-                    let (was, said) = (&node.version, &event["previousversion"]);
-                    self.complaints.push(format!("previousversion is {said}, but the node ran {was}"));
+                    let (actual, reported) = (&node.version, &event["previousversion"]);
+                    self.violations
+                        .push(format!("previousversion is {reported}, but the node ran {actual}"));
                 }
-                Status::Complete
+                UpdateStatus::Complete
             }
-            ["3", "0", code] if code != "0" => Status::Error,
+            ["3", "0", code] if code != "0" => UpdateStatus::Error,
             ["3", "9", "0"] => node.status,
             other => {
-                self.complaints.push(format!("unknown event {other:?}"));
+                self.violations.push(format!("unknown event {other:?}"));
                 node.status
             }
         };
@@ -264,19 +281,21 @@ impl Fleet {
 
     /// Handles an update check. Returns the status of the `app` element, and the `updatecheck`
     /// element.
-    fn check(&mut self, node: &mut Node) -> (&'static str, String) {
+    fn handle_update_check(&mut self, node: &mut NodeState) -> (&'static str, String) {
         let internal = "<updatecheck status=\"error-internal\"/>".to_owned();
         let nothing = "<updatecheck status=\"noupdate\"/>".to_owned();
         let Ok(version) = Version::parse(&node.version) else {
-            self.complaints.push(format!("{} is not a valid version", node.version));
+            self.violations.push(format!("{} is not a valid version", node.version));
             return ("ok", nothing);
         };
         match node.status {
-            Status::Downloading | Status::Downloaded | Status::Installed => {
+            UpdateStatus::Downloading | UpdateStatus::Downloaded | UpdateStatus::Installed => {
                 return ("error-updateInProgressOnInstance", internal);
             }
-            Status::Granted if node.granted.as_ref().is_some_and(|granted| version >= *granted) => {
-                node.status = Status::Complete;
+            UpdateStatus::Granted
+                if node.granted.as_ref().is_some_and(|granted| version >= *granted) =>
+            {
+                node.status = UpdateStatus::Complete;
                 return ("ok", nothing);
             }
             _ => {}
@@ -285,23 +304,27 @@ impl Fleet {
         if version >= package {
             return ("ok", nothing);
         }
-        if node.status != Status::Granted {
+        if node.status != UpdateStatus::Granted {
             if !self.enabled {
                 return ("error-updatesDisabled", internal);
             }
-            let busy = |node: &&Node| {
+            let busy = |node: &&NodeState| {
                 !matches!(
                     node.status,
-                    Status::Unknown | Status::Complete | Status::Error | Status::OnHold
+                    UpdateStatus::Unknown
+                        | UpdateStatus::Complete
+                        | UpdateStatus::Error
+                        | UpdateStatus::OnHold
                 )
             };
-            if self.nodes.values().filter(busy).count() >= self.most {
-                node.status = Status::OnHold;
+            if self.nodes.values().filter(busy).count() >= self.max_concurrent_updates {
+                node.status = UpdateStatus::OnHold;
                 return ("error-maxConcurrentUpdatesLimitReached", internal);
             }
         }
-        (node.status, node.granted) = (Status::Granted, Some(package.clone()));
-        let poll = self.poll.map(|poll| format!(" PollInterval=\"{poll}\"")).unwrap_or_default();
+        (node.status, node.granted) = (UpdateStatus::Granted, Some(package.clone()));
+        let poll =
+            self.poll_seconds.map(|poll| format!(" PollInterval=\"{poll}\"")).unwrap_or_default();
         let update = format!(
             "<updatecheck status=\"ok\"{poll}><urls><url codebase=\"http://localhost/\"/></urls>\
              <manifest version=\"{package}\"><packages><package name=\"none\" size=\"0\" required=\"true\"/>\
@@ -311,7 +334,7 @@ impl Fleet {
     }
 }
 
-pub fn answer(app: &str, status: &str, inner: &str) -> String {
+pub fn response_xml(app: &str, status: &str, inner: &str) -> String {
     format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?><response protocol=\"3.0\" server=\"lab\">\
          <daystart elapsed_seconds=\"0\"/><app appid=\"{app}\" status=\"{status}\">{inner}</app></response>"

@@ -3,111 +3,118 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use lockkeeper_config::settings::Channel;
-use lockkeeper_core::channel::choose::Node;
-use lockkeeper_download::bring::bring;
+use lockkeeper_config::settings::ChannelSettings;
+use lockkeeper_core::channel::choose::ChannelNode;
+use lockkeeper_download::fetch::fetch_channel;
 use lockkeeper_host::clock;
-use lockkeeper_publish::{Lifetimes, Publisher};
+use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
 use semver::Version;
-use support::server::Server;
+use support::server::FileServer;
 
 use super::{
-    cli::{SET, done, refused},
-    lab::{Lab, MANNERS},
+    cli::{PACKAGE_SET_JSON, run_failing, run_ok},
+    lab::{ChannelFixture, DOWNLOAD_OPTIONS},
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     #[expect(clippy::disallowed_methods, reason = "copies a directory with cp, as a user would")]
     let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
     assert!(copied.success());
 }
 
-async fn add(folder: &Path, version: &str) -> String {
-    done(folder, &["add", version, "--to", "stable", "--set", "../set.json"]).await
+async fn add_release(dir: &Path, version: &str) -> String {
+    run_ok(dir, &["add", version, "--to", "stable", "--set", "../set.json"]).await
 }
 
 #[tokio::test]
-async fn what_several_people_do_at_once_is_done_one_after_another() {
+async fn concurrent_publisher_commands_are_serialized() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("fleet");
-    fs::create_dir(&folder).unwrap();
-    fs::write(dir.path().join("set.json"), SET).unwrap();
-    done(&folder, &["init", "stable"]).await;
+    let channel_dir = dir.path().join("fleet");
+    fs::create_dir(&channel_dir).unwrap();
+    fs::write(dir.path().join("set.json"), PACKAGE_SET_JSON).unwrap();
+    run_ok(&channel_dir, &["init", "stable"]).await;
     let versions = ["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"];
-    futures_util::future::join_all(versions.map(|version| add(&folder, version))).await;
-    let shown = done(&folder, &["show"]).await;
+    futures_util::future::join_all(versions.map(|version| add_release(&channel_dir, version)))
+        .await;
+    let shown = run_ok(&channel_dir, &["show"]).await;
     assert!(versions.iter().all(|version| shown.contains(version)), "{shown}");
-    done(&folder, &["verify", "public", "--root", "public/metadata/1.root.json"]).await;
+    run_ok(&channel_dir, &["verify", "public", "--root", "public/metadata/1.root.json"]).await;
 }
 
 #[tokio::test]
-async fn what_was_published_from_elsewhere_is_not_replaced() {
+async fn outdated_copy_cannot_overwrite_the_published_channel() {
     let dir = tempfile::tempdir().unwrap();
     let (mine, old, www) =
         (dir.path().join("mine"), dir.path().join("old"), dir.path().join("www"));
     fs::create_dir(&mine).unwrap();
-    fs::write(dir.path().join("set.json"), SET).unwrap();
-    done(&mine, &["init", "stable"]).await;
-    add(&mine, "1.0.0").await;
-    copy(&mine, &old);
+    fs::write(dir.path().join("set.json"), PACKAGE_SET_JSON).unwrap();
+    run_ok(&mine, &["init", "stable"]).await;
+    add_release(&mine, "1.0.0").await;
+    copy_dir(&mine, &old);
     let publish = ["publish", www.to_str().unwrap()];
     for version in ["1.1.0", "1.2.0"] {
-        add(&mine, version).await;
-        done(&mine, &publish).await;
+        add_release(&mine, version).await;
+        run_ok(&mine, &publish).await;
     }
-    let before = super::lab::saved(&www.join("metadata"));
+    let before = super::lab::snapshot_files(&www.join("metadata"));
     // Publishing from the outdated copy fails, even once that copy has more changes than the
     // published channel.
     for version in ["2.0.0", "2.1.0", "2.2.0", "2.3.0"] {
-        let said = refused(&old, &publish).await;
-        assert!(said.contains("changes that were not made in this folder"), "{said}");
-        add(&old, version).await;
+        let stderr = run_failing(&old, &publish).await;
+        assert!(stderr.contains("changes that were not made in this folder"), "{stderr}");
+        add_release(&old, version).await;
     }
-    assert_eq!(super::lab::saved(&www.join("metadata")), before);
+    assert_eq!(super::lab::snapshot_files(&www.join("metadata")), before);
     // Recover as the error message advises: mirror the published channel into the outdated copy.
     let www = www.to_str().unwrap();
-    done(&old, &["mirror", www, "public", "--root", "public/metadata/1.root.json"]).await;
-    add(&old, "2.4.0").await;
-    done(&old, &publish).await;
-    let seen = done(&old, &["verify", www, "--root", "public/metadata/1.root.json"]).await;
+    run_ok(&old, &["mirror", www, "public", "--root", "public/metadata/1.root.json"]).await;
+    add_release(&old, "2.4.0").await;
+    run_ok(&old, &publish).await;
+    let report = run_ok(&old, &["verify", www, "--root", "public/metadata/1.root.json"]).await;
     for version in ["1.0.0", "1.1.0", "1.2.0", "2.4.0"] {
-        assert!(seen.contains(version), "{seen}");
+        assert!(report.contains(version), "{report}");
     }
     // An unrelated channel may replace the published one.
     let other = dir.path().join("other");
     fs::create_dir(&other).unwrap();
-    done(&other, &["init", "stable"]).await;
-    done(&other, &publish).await;
+    run_ok(&other, &["init", "stable"]).await;
+    run_ok(&other, &publish).await;
 }
 
 #[tokio::test]
-async fn half_a_year_without_a_release_is_no_end_where_the_key_is_there() {
+async fn refresh_renews_the_release_signature_if_the_release_key_is_present() {
     let dir = tempfile::tempdir().unwrap();
     let now = clock::wall();
     let names = ["stable".to_owned()];
-    let open = || Publisher::open(dir.path(), Lifetimes::default()).unwrap();
+    let open = || ChannelPublisher::open(dir.path(), SignatureLifetimes::default()).unwrap();
     let long_ago = now - 100 * DAY;
-    Publisher::create(dir.path(), &names, (1, 1), Lifetimes::default(), long_ago).await.unwrap();
+    ChannelPublisher::create(dir.path(), &names, (1, 1), SignatureLifetimes::default(), long_ago)
+        .await
+        .unwrap();
     assert_eq!(open().refresh(now).await.unwrap(), now + 180 * DAY);
-    let left = open().refresh(now + 60 * DAY).await.unwrap();
-    assert_eq!(left.as_second(), (now + 180 * DAY).as_second(), "the signature must not be renewed before half of its lifetime has passed");
+    let valid_until = open().refresh(now + 60 * DAY).await.unwrap();
+    assert_eq!(
+        valid_until.as_second(),
+        (now + 180 * DAY).as_second(),
+        "the signature must not be renewed before half of its lifetime has passed"
+    );
     fs::remove_file(dir.path().join("keys/release.pem")).unwrap();
-    assert_eq!(open().refresh(now + 170 * DAY).await.unwrap(), left);
-    let said = open().refresh(now + 190 * DAY).await.unwrap_err().to_string();
-    assert!(said.contains("keys/release.pem has to be there"), "{said}");
+    assert_eq!(open().refresh(now + 170 * DAY).await.unwrap(), valid_until);
+    let message = open().refresh(now + 190 * DAY).await.unwrap_err().to_string();
+    assert!(message.contains("keys/release.pem has to be there"), "{message}");
 }
 
 #[tokio::test]
-async fn a_mirror_that_has_stood_still_does_not_hide_a_good_one() {
-    let lab = Lab::new().await;
+async fn outdated_mirror_does_not_hide_a_current_one() {
+    let lab = ChannelFixture::new().await;
     let old = lab.dir.path().join("old");
-    copy(&lab.folder().join("public"), &old);
-    let old = Server::of(&old).await;
+    copy_dir(&lab.channel_dir().join("public"), &old);
+    let old = FileServer::serve(&old).await;
     lab.publish("1.1.0").await;
     let state = lab.dir.path().join("state");
-    let channel = |urls: &[&Server]| Channel {
+    let channel = |urls: &[&FileServer]| ChannelSettings {
         name: "stable".to_owned(),
         urls: urls.iter().map(|server| server.url.clone()).collect(),
         root: lab.dir.path().join("root.json"),
@@ -115,13 +122,22 @@ async fn a_mirror_that_has_stood_still_does_not_hide_a_good_one() {
         pacer: None,
         within: None,
     };
-    let node =
-        Node::of(&lockkeeper_core::channel::followed::Memory::default(), "0123".into(), None, None);
+    let node = ChannelNode::from_state(
+        &lockkeeper_core::channel::release_state::NodeReleaseState::default(),
+        "0123".into(),
+        None,
+        None,
+    );
     let node = node.unwrap();
     let new = Version::new(1, 1, 0);
-    bring(&state, &channel(&[&lab.server]), &MANNERS, &node).await.unwrap();
-    let both = bring(&state, &channel(&[&old, &lab.server]), &MANNERS, &node).await.unwrap();
+    fetch_channel(&state, &channel(&[&lab.server]), &DOWNLOAD_OPTIONS, &node).await.unwrap();
+    let both = fetch_channel(&state, &channel(&[&old, &lab.server]), &DOWNLOAD_OPTIONS, &node)
+        .await
+        .unwrap();
     assert_eq!(both.report.target, Some(new));
-    let said = bring(&state, &channel(&[&old]), &MANNERS, &node).await.unwrap_err().to_string();
-    assert!(said.contains("it is older than what was seen before"), "{said}");
+    let message = fetch_channel(&state, &channel(&[&old]), &DOWNLOAD_OPTIONS, &node)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(message.contains("it is older than what was seen before"), "{message}");
 }

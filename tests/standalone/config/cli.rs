@@ -4,116 +4,120 @@ use clap::Args;
 use jiff::Timestamp;
 use lockkeeper_rebootctl::{
     config::{self as config_command, ConfigArgs},
-    windows::{self, Here, WindowsArgs},
+    windows::{self, WindowsArgs, WindowsContext},
 };
 use serde_json::{Value, json};
 
-use super::{ETC, Machine};
+use super::{ETC_CONFIG, TestRoot};
 
-const NIGHT: &str = "[schedule]\nmin_remaining = \"15m\"\n[[window]]\nstart = \"02:00\"\nlength = \"4h\"\ntime_zone = \"Europe/Berlin\"\n";
+const NIGHT_WINDOW_CONFIG: &str = "[schedule]\nmin_remaining = \"15m\"\n[[window]]\nstart = \"02:00\"\nlength = \"4h\"\ntime_zone = \"Europe/Berlin\"\n";
 
-fn parse<T: Args>(line: &str) -> Result<T, clap::Error> {
+fn parse_args<T: Args>(line: &str) -> Result<T, clap::Error> {
     let command = T::augment_args(clap::Command::new("rebootctl").no_binary_name(true));
     T::from_arg_matches(&command.try_get_matches_from(line.split_whitespace())?)
 }
 
-struct Ran {
+struct CliOutput {
     code: u8,
-    out: String,
-    err: String,
+    stdout: String,
+    stderr: String,
 }
 
-impl Ran {
+impl CliOutput {
     fn json(&self) -> Value {
-        assert_eq!((self.code, self.err.as_str()), (0, ""));
-        serde_json::from_str(&self.out).unwrap()
+        assert_eq!((self.code, self.stderr.as_str()), (0, ""));
+        serde_json::from_str(&self.stdout).unwrap()
     }
 }
 
-fn run_config(machine: &Machine, line: &str) -> Ran {
+fn run_config(machine: &TestRoot, line: &str) -> CliOutput {
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let args: ConfigArgs = parse(line).unwrap();
+    let args: ConfigArgs = parse_args(line).unwrap();
     let code = config_command::run(&args, machine.0.path(), &mut out, &mut err).unwrap();
-    ran(machine, code, &out, &err)
+    collect_output(machine, code, &out, &err)
 }
 
-fn run_windows(machine: &Machine, line: &str, place: f64) -> Ran {
+fn run_windows(machine: &TestRoot, line: &str, spread_fraction: f64) -> CliOutput {
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let args: WindowsArgs = parse(line).unwrap();
+    let args: WindowsArgs = parse_args(line).unwrap();
     let now: Timestamp = "2026-11-20T12:00:00Z".parse().unwrap();
-    let here = Here { root: machine.0.path(), now, place };
+    let here = WindowsContext { root: machine.0.path(), now, spread_position: spread_fraction };
     let code = windows::run(&args, here, &mut out, &mut err).unwrap();
-    ran(machine, code, &out, &err)
+    collect_output(machine, code, &out, &err)
 }
 
-fn ran(machine: &Machine, code: u8, out: &[u8], err: &[u8]) -> Ran {
-    let text = |bytes: &[u8]| machine.relative(std::str::from_utf8(bytes).unwrap());
-    Ran { code, out: text(out), err: text(err) }
+fn collect_output(machine: &TestRoot, code: u8, out: &[u8], err: &[u8]) -> CliOutput {
+    let text = |bytes: &[u8]| machine.strip_root(std::str::from_utf8(bytes).unwrap());
+    CliOutput { code, stdout: text(out), stderr: text(err) }
 }
 
 #[test]
-fn a_good_configuration_is_called_good() {
-    let machine = Machine::new(&[(ETC, NIGHT)]);
-    let ran = run_config(&machine, "check");
-    assert_eq!((ran.code, ran.err.as_str()), (0, ""));
+fn check_accepts_and_summarizes_a_valid_configuration() {
+    let machine = TestRoot::new(&[(ETC_CONFIG, NIGHT_WINDOW_CONFIG)]);
+    let output = run_config(&machine, "check");
+    assert_eq!((output.code, output.stderr.as_str()), (0, ""));
     assert_eq!(
-        ran.out,
+        output.stdout,
         "/etc/lockkeeper/lockkeeper.toml: read\ngood: strategy off, group default, 1 window, 0 freezes\n"
     );
-    let bare = run_config(&Machine::new(&[]), "check");
+    let bare = run_config(&TestRoot::new(&[]), "check");
     assert_eq!(
-        bare.out,
+        bare.stdout,
         "no configuration file: the built-in values count\ngood: strategy off, group default, 0 windows, 0 freezes\n"
     );
 }
 
 #[test]
-fn what_a_stronger_file_replaces_is_said() {
+fn overridden_keys_are_reported() {
     let drop_in = "etc/lockkeeper/conf.d/20-migrated.toml";
-    let machine = Machine::new(&[
+    let machine = TestRoot::new(&[
         ("usr/lib/lockkeeper/lockkeeper.toml", "[schedule]\nmin_remaining = \"30m\"\n"),
-        (ETC, NIGHT),
+        (ETC_CONFIG, NIGHT_WINDOW_CONFIG),
         (drop_in, "[[window]]\nstart = \"04:00\"\nlength = \"1h\"\n"),
     ]);
-    let said = "/etc/lockkeeper/lockkeeper.toml:3: window is overridden by /etc/lockkeeper/conf.d/20-migrated.toml:1\n";
+    let warning = "/etc/lockkeeper/lockkeeper.toml:3: window is overridden by /etc/lockkeeper/conf.d/20-migrated.toml:1\n";
     let check = run_config(&machine, "check");
-    assert!(check.out.contains(said), "{}{}", check.out, check.err);
+    assert!(check.stdout.contains(warning), "{}{}", check.stdout, check.stderr);
     let show = run_config(&machine, "show");
-    assert_eq!((show.code, show.err.as_str()), (0, said), "the warning goes to stderr");
+    assert_eq!((show.code, show.stderr.as_str()), (0, warning), "the warning goes to stderr");
 }
 
 #[test]
-fn a_bad_configuration_exits_with_3_and_says_why_on_standard_error() {
-    let machine = Machine::new(&[(ETC, "strateggy = \"off\"\n[lock]\ngroup = \"\"\n")]);
+fn invalid_configuration_exits_with_3_and_prints_errors_to_stderr() {
+    let machine = TestRoot::new(&[(ETC_CONFIG, "strateggy = \"off\"\n[lock]\ngroup = \"\"\n")]);
     for line in ["check", "show", "show --json"] {
-        let ran = run_config(&machine, line);
-        assert_eq!((ran.code, ran.out.as_str()), (3, ""), "{line}");
-        assert_eq!(ran.err.lines().count(), 3, "{}", ran.err);
-        assert!(ran.err.starts_with("/etc/lockkeeper/lockkeeper.toml:1:1: strateggy: unknown key; did you mean \"strategy\"?\n"));
-        assert!(ran.err.ends_with("\n2 errors in the configuration\n"));
+        let output = run_config(&machine, line);
+        assert_eq!((output.code, output.stdout.as_str()), (3, ""), "{line}");
+        assert_eq!(output.stderr.lines().count(), 3, "{}", output.stderr);
+        assert!(output.stderr.starts_with("/etc/lockkeeper/lockkeeper.toml:1:1: strateggy: unknown key; did you mean \"strategy\"?\n"));
+        assert!(output.stderr.ends_with("\n2 errors in the configuration\n"));
     }
-    let ran = run_windows(&machine, "", 0.0);
-    assert_eq!((ran.code, ran.out.as_str()), (3, ""));
-    assert!(ran.err.ends_with("\n2 errors in the configuration\n"));
+    let output = run_windows(&machine, "", 0.0);
+    assert_eq!((output.code, output.stdout.as_str()), (3, ""));
+    assert!(output.stderr.ends_with("\n2 errors in the configuration\n"));
 }
 
 #[test]
-fn a_file_can_be_tried_without_being_installed() {
-    let machine = Machine::new(&[("new.toml", NIGHT), ("bad.toml", "x = 1"), (ETC, "broken")]);
+fn file_can_be_checked_without_installing_it() {
+    let machine = TestRoot::new(&[
+        ("new.toml", NIGHT_WINDOW_CONFIG),
+        ("bad.toml", "x = 1"),
+        (ETC_CONFIG, "broken"),
+    ]);
     let file = |name: &str| machine.path(name).display().to_string();
     assert_eq!(run_config(&machine, &format!("check {}", file("new.toml"))).code, 0);
     assert_eq!(run_config(&machine, &format!("check {}", file("bad.toml"))).code, 3);
     assert_eq!(run_config(&machine, &format!("check {}", file("gone.toml"))).code, 3);
-    let ran = run_windows(&machine, &format!("--json --config {}", file("new.toml")), 0.0);
-    assert_eq!(ran.json()["next"], "2026-11-21T01:00:00Z");
+    let output = run_windows(&machine, &format!("--json --config {}", file("new.toml")), 0.0);
+    assert_eq!(output.json()["next"], "2026-11-21T01:00:00Z");
 }
 
 #[test]
 fn show_prints_every_key_on_a_line_with_its_origin() {
-    let machine = Machine::new(&[(ETC, NIGHT)]);
-    let ran = run_config(&machine, "show --origin");
-    let lines: Vec<(String, String)> = ran
-        .out
+    let machine = TestRoot::new(&[(ETC_CONFIG, NIGHT_WINDOW_CONFIG)]);
+    let output = run_config(&machine, "show --origin");
+    let lines: Vec<(String, String)> = output
+        .stdout
         .lines()
         .map(|line| {
             line.split_once(" # ")
@@ -121,33 +125,39 @@ fn show_prints_every_key_on_a_line_with_its_origin() {
                 .unwrap()
         })
         .collect();
-    let has = |line: &str, origin: &str| {
-        assert!(lines.contains(&(line.to_owned(), origin.to_owned())), "{line} in\n{}", ran.out);
+    let assert_line = |line: &str, origin: &str| {
+        assert!(
+            lines.contains(&(line.to_owned(), origin.to_owned())),
+            "{line} in\n{}",
+            output.stdout
+        );
     };
     let etc = "/etc/lockkeeper/lockkeeper.toml";
-    has("strategy = \"off\"", "built-in");
-    has("etcd.endpoints = [\"http://127.0.0.1:2379\"]", "built-in");
-    has("schedule.min_remaining = \"15m\"", &format!("{etc}:2"));
-    has("window[0].days = [\"daily\"]", "built-in");
-    has("window[0].length = \"4h\"", &format!("{etc}:5"));
-    has("freeze = []", "built-in");
+    assert_line("strategy = \"off\"", "built-in");
+    assert_line("etcd.endpoints = [\"http://127.0.0.1:2379\"]", "built-in");
+    assert_line("schedule.min_remaining = \"15m\"", &format!("{etc}:2"));
+    assert_line("window[0].days = [\"daily\"]", "built-in");
+    assert_line("window[0].length = \"4h\"", &format!("{etc}:5"));
+    assert_line("freeze = []", "built-in");
     let plain = run_config(&machine, "show");
-    assert!(!plain.out.contains('#'));
-    assert_eq!(plain.out.lines().count(), lines.len());
+    assert!(!plain.stdout.contains('#'));
+    assert_eq!(plain.stdout.lines().count(), lines.len());
 }
 
 #[test]
-fn what_show_prints_is_toml_again() {
-    let machine = Machine::new(&[(ETC, "[workloads]\nignore = [\"\\\"q\\\\\", \"ü\"]\n")]);
-    let shown =
-        run_config(&machine, "show").out.replace("window = []\n", "").replace("freeze = []\n", "");
-    let again = Machine::new(&[(ETC, &shown)]);
+fn show_output_loads_as_the_same_configuration() {
+    let machine = TestRoot::new(&[(ETC_CONFIG, "[workloads]\nignore = [\"\\\"q\\\\\", \"ü\"]\n")]);
+    let shown = run_config(&machine, "show")
+        .stdout
+        .replace("window = []\n", "")
+        .replace("freeze = []\n", "");
+    let again = TestRoot::new(&[(ETC_CONFIG, &shown)]);
     assert_eq!(again.load().unwrap().settings, machine.load().unwrap().settings);
 }
 
 #[test]
-fn show_has_the_same_as_json() {
-    let machine = Machine::new(&[(ETC, NIGHT)]);
+fn show_json_lists_files_values_and_origins() {
+    let machine = TestRoot::new(&[(ETC_CONFIG, NIGHT_WINDOW_CONFIG)]);
     let shown = run_config(&machine, "show --json").json();
     assert_eq!(shown["files"], json!(["/etc/lockkeeper/lockkeeper.toml"]));
     let keys = shown["keys"].as_array().unwrap();
@@ -159,10 +169,10 @@ fn show_has_the_same_as_json() {
 }
 
 #[test]
-fn windows_says_what_is_closed_and_when_it_opens_in_both_zones() {
-    let machine = Machine::new(&[(ETC, NIGHT)]);
-    let ran = run_windows(&machine, "--at 2027-03-27T12:00:00+01:00", 0.0);
-    assert_eq!(ran.code, 0);
+fn windows_prints_state_and_next_openings_in_local_time_and_utc() {
+    let machine = TestRoot::new(&[(ETC_CONFIG, NIGHT_WINDOW_CONFIG)]);
+    let output = run_windows(&machine, "--at 2027-03-27T12:00:00+01:00", 0.0);
+    assert_eq!(output.code, 0);
     let expected = "\
 at      Sat 2027-03-27 12:00 CET  (2027-03-27T11:00:00Z)
 state   closed: outside every window
@@ -172,13 +182,13 @@ next openings
   opens   Sun 2027-03-28 03:00 CEST  (2027-03-28T01:00:00Z), in 14h
   closes  Sun 2027-03-28 07:00 CEST  (2027-03-28T05:00:00Z), open for 4h
 ";
-    assert!(ran.out.starts_with(expected), "{}", ran.out);
-    assert_eq!(ran.out.matches("  opens ").count(), 5);
+    assert!(output.stdout.starts_with(expected), "{}", output.stdout);
+    assert_eq!(output.stdout.matches("  opens ").count(), 5);
 }
 
 #[test]
 fn windows_as_json_has_the_documented_keys() {
-    let machine = Machine::new(&[(ETC, NIGHT)]);
+    let machine = TestRoot::new(&[(ETC_CONFIG, NIGHT_WINDOW_CONFIG)]);
     let closed = run_windows(&machine, "--json", 0.0).json();
     let mut keys: Vec<&String> = closed.as_object().unwrap().keys().collect();
     keys.sort();
@@ -215,9 +225,9 @@ fn windows_as_json_has_the_documented_keys() {
 }
 
 #[test]
-fn windows_knows_the_spread_and_freezes() {
-    let text = format!("{NIGHT}[[freeze]]\nfrom = \"2026-12-20\"\nto = \"2026-12-31\"\ntime_zone = \"Europe/Berlin\"\nreason = \"year end\"\n").replace("[schedule]", "[schedule]\nspread = \"2h\"");
-    let machine = Machine::new(&[(ETC, &text)]);
+fn windows_accounts_for_spread_and_freezes() {
+    let text = format!("{NIGHT_WINDOW_CONFIG}[[freeze]]\nfrom = \"2026-12-20\"\nto = \"2026-12-31\"\ntime_zone = \"Europe/Berlin\"\nreason = \"year end\"\n").replace("[schedule]", "[schedule]\nspread = \"2h\"");
+    let machine = TestRoot::new(&[(ETC_CONFIG, &text)]);
     let spread = run_windows(&machine, "--json --at 2026-11-21T01:00:00Z", 0.5).json();
     assert_eq!(
         (&spread["reason"], &spread["next"]),
@@ -230,10 +240,10 @@ fn windows_knows_the_spread_and_freezes() {
 }
 
 #[test]
-fn without_windows_it_is_open_without_end() {
-    let machine = Machine::new(&[]);
-    machine.link("etc/localtime", "/usr/share/zoneinfo/Asia/Tokyo");
-    let ran = run_windows(&machine, "", 0.0);
+fn schedule_without_windows_is_always_open() {
+    let machine = TestRoot::new(&[]);
+    machine.symlink("etc/localtime", "/usr/share/zoneinfo/Asia/Tokyo");
+    let output = run_windows(&machine, "", 0.0);
     let expected = "\
 at      Fri 2026-11-20 21:00 JST  (2026-11-20T12:00:00Z)
 state   open: a cycle may begin now
@@ -241,7 +251,7 @@ closes  not in the next 400 days
 
 no other opening in the next 400 days
 ";
-    assert_eq!(ran.out, expected);
+    assert_eq!(output.stdout, expected);
     let shown = run_windows(&machine, "--json", 0.0).json();
     assert_eq!(
         (&shown["open"], &shown["closes"], &shown["openings"]),
@@ -250,29 +260,34 @@ no other opening in the next 400 days
 }
 
 #[test]
-fn an_instant_without_offset_is_refused() {
+fn timestamp_without_utc_offset_is_rejected() {
     for bad in ["2026-11-20T12:00:00", "tomorrow", "2026-11-20"] {
-        let error = parse::<WindowsArgs>(&format!("--at {bad}")).unwrap_err();
+        let error = parse_args::<WindowsArgs>(&format!("--at {bad}")).unwrap_err();
         assert_eq!(error.exit_code(), 2);
         assert!(error.to_string().contains("with its offset"), "{error}");
     }
 }
 
 #[test]
-fn a_key_that_the_strategy_ignores_is_named() {
+fn check_warns_about_keys_that_the_strategy_ignores() {
     let rest = "lock.settle = \"10m\"\nfleet_lock.url = \"http://localhost:3333\"\n";
-    for (strategy, named) in
+    for (strategy, expected) in
         [("fleet-lock", &["lock.settle"][..]), ("reboot", &["fleet_lock.url"]), ("off", &[])]
     {
-        let machine = Machine::new(&[
+        let machine = TestRoot::new(&[
             ("usr/lib/lockkeeper/lockkeeper.toml", include_str!("../../../units/lockkeeper.toml")),
-            (ETC, &format!("strategy = {strategy:?}\n{rest}")),
+            (ETC_CONFIG, &format!("strategy = {strategy:?}\n{rest}")),
         ]);
-        let ran = run_config(&machine, "check");
-        let found = ran
-            .out
+        let output = run_config(&machine, "check");
+        let found = output
+            .stdout
             .lines()
             .filter_map(|line| line.split_once(" has no effect")?.0.rsplit(' ').next());
-        assert_eq!((ran.code, found.collect::<Vec<_>>().as_slice()), (0, named), "{}", ran.out);
+        assert_eq!(
+            (output.code, found.collect::<Vec<_>>().as_slice()),
+            (0, expected),
+            "{}",
+            output.stdout
+        );
     }
 }

@@ -2,43 +2,43 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use lockkeeper_config::{self as config, Loaded, PRECEDENCE, known_keys, settings::Settings};
-use lockkeeper_core::window::HORIZON;
+use lockkeeper_config::{self as config, LoadedConfig, PRECEDENCE, known_keys, settings::Settings};
+use lockkeeper_core::window::SEARCH_HORIZON;
 
-use super::Machine;
+use super::TestRoot;
 
-fn repository(path: &str) -> PathBuf {
+fn repo_path(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-fn read(path: &str) -> String {
-    fs::read_to_string(repository(path)).unwrap()
+fn read_repo_file(path: &str) -> String {
+    fs::read_to_string(repo_path(path)).unwrap()
 }
 
-fn shipped() -> Loaded {
-    config::load_file(&repository("units/lockkeeper.toml")).unwrap()
+fn load_shipped_config() -> LoadedConfig {
+    config::load_file(&repo_path("units/lockkeeper.toml")).unwrap()
 }
 
 #[test]
-fn the_shipped_file_says_what_is_built_in() {
-    let (shipped, built_in) = (shipped(), Machine::new(&[]).load().unwrap());
+fn shipped_file_matches_the_defaults() {
+    let (shipped, built_in) = (load_shipped_config(), TestRoot::new(&[]).load().unwrap());
     assert_eq!(shipped.settings, Settings::default());
     assert_eq!(built_in.settings, Settings::default());
-    let text = read("units/lockkeeper.toml");
-    let released = read("tests/fixtures/released/bd3603d/interface.txt");
+    let text = read_repo_file("units/lockkeeper.toml");
+    let released = read_repo_file("tests/fixtures/released/bd3603d/interface.txt");
     for (shipped, built_in) in shipped.keys.iter().zip(&built_in.keys) {
         let key = shipped.key.as_str();
         assert_eq!((&shipped.key, &shipped.value), (&built_in.key, &built_in.value));
         if ["window", "freeze", "probe"].contains(&key) {
-            assert!(shipped.origin.place().is_none(), "{key}");
+            assert!(shipped.origin.location().is_none(), "{key}");
         } else if released.split_whitespace().any(|word| word == key) {
-            assert!(shipped.origin.place().is_some(), "{key} is missing from the shipped file");
+            assert!(shipped.origin.location().is_some(), "{key} is missing from the shipped file");
         } else {
             // New keys must be commented out: during an upgrade the previous executor reads this
             // file, and it rejects unknown keys.
             let comment = format!("\n# {} = {}", key.rsplit('.').next().unwrap(), shipped.value);
             assert!(
-                shipped.origin.place().is_none() && text.contains(&comment),
+                shipped.origin.location().is_none() && text.contains(&comment),
                 "{key} must be a comment"
             );
         }
@@ -46,15 +46,15 @@ fn the_shipped_file_says_what_is_built_in() {
 }
 
 #[test]
-fn the_examples_in_the_shipped_file_are_good() {
-    let text = read("units/lockkeeper.toml");
+fn examples_in_the_shipped_file_are_valid() {
+    let text = read_repo_file("units/lockkeeper.toml");
     let example = text.lines().map(|line| {
         let bare = line.strip_prefix("# ").unwrap_or(line);
         let is_toml = bare.starts_with("[[")
             || bare.split_once(" = ").is_some_and(|(key, _)| !key.contains(' '));
         if is_toml { bare } else { line }
     });
-    let machine = Machine::new(&[("example.toml", &example.collect::<Vec<_>>().join("\n"))]);
+    let machine = TestRoot::new(&[("example.toml", &example.collect::<Vec<_>>().join("\n"))]);
     let loaded = config::load_file(&machine.path("example.toml")).unwrap();
     assert_eq!(loaded.settings.schedule.windows.len(), 1);
     assert_eq!(loaded.settings.schedule.freezes.len(), 1);
@@ -62,8 +62,8 @@ fn the_examples_in_the_shipped_file_are_good() {
 }
 
 #[test]
-fn the_manual_has_every_key_with_its_built_in_value_and_no_other() {
-    let manual = read("docs/configuration.md");
+fn manual_documents_exactly_the_known_keys_with_their_defaults() {
+    let manual = read_repo_file("docs/configuration.md");
     let rows = manual.lines().filter_map(|line| line.strip_prefix("| `"));
     let keys: Vec<(String, String)> = rows
         .map(|row| {
@@ -74,7 +74,7 @@ fn the_manual_has_every_key_with_its_built_in_value_and_no_other() {
     let documented: BTreeSet<&str> = keys.iter().map(|(key, _)| key.as_str()).collect();
     assert_eq!(documented, known_keys().collect::<BTreeSet<_>>());
     assert_eq!(documented.len(), keys.len(), "a key is documented twice");
-    for built_in in Machine::new(&[]).load().unwrap().keys {
+    for built_in in TestRoot::new(&[]).load().unwrap().keys {
         let row = keys.iter().find(|(key, _)| *key == built_in.key);
         let value = built_in.value.to_string();
         assert!(
@@ -86,8 +86,8 @@ fn the_manual_has_every_key_with_its_built_in_value_and_no_other() {
 }
 
 #[test]
-fn the_manual_has_the_layers_in_their_order() {
-    let manual = read("docs/configuration.md");
+fn manual_lists_the_files_in_order_of_precedence() {
+    let manual = read_repo_file("docs/configuration.md");
     let mut from = 0;
     for (index, layer) in PRECEDENCE.iter().enumerate() {
         let line = format!("{}. ", index + 1);
@@ -100,7 +100,7 @@ fn the_manual_has_the_layers_in_their_order() {
 }
 
 #[test]
-fn the_manual_of_schedules_gives_the_horizon() {
-    let days = HORIZON.as_secs() / 86_400;
-    assert!(read("docs/schedules.md").contains(&format!("{days} days")));
+fn schedule_manual_states_the_search_horizon() {
+    let days = SEARCH_HORIZON.as_secs() / 86_400;
+    assert!(read_repo_file("docs/schedules.md").contains(&format!("{days} days")));
 }

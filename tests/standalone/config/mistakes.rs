@@ -1,20 +1,20 @@
 //! Tests that each configuration error is reported with its location, the problem, and a hint.
 
-use lockkeeper_config::Kind;
+use lockkeeper_config::ConfigErrorKind;
 use proptest::prelude::*;
 
-use super::{ETC, Machine, etc, mistakes, told};
+use super::{ETC_CONFIG, TestRoot, error_messages, load_errors, load_text};
 
 /// Asserts for each `(configuration, message)` pair that loading gives exactly that one error.
-fn check(rows: &[(&str, &str)]) {
+fn assert_errors(rows: &[(&str, &str)]) {
     for (text, expected) in rows {
-        assert_eq!(told(text), [*expected], "for {text:?}");
+        assert_eq!(error_messages(text), [*expected], "for {text:?}");
     }
 }
 
 #[test]
-fn unknown_keys_are_refused_with_the_key_that_was_meant() {
-    check(&[
+fn unknown_keys_are_rejected_with_a_suggestion() {
+    assert_errors(&[
         (
             "[check]\nintervall = \"5m\"",
             "2:1: check.intervall: unknown key; did you mean \"check.interval\"?",
@@ -38,10 +38,7 @@ fn unknown_keys_are_refused_with_the_key_that_was_meant() {
             "[lock]\nstrategy = \"off\"",
             "2:1: lock.strategy: unknown key; \"strategy\" belongs at the top of the file, before the first [section]",
         ),
-        (
-            "[farm]\nname = \"x\"",
-            "1:2: farm: unknown key; rebootctl config show lists all keys",
-        ),
+        ("[farm]\nname = \"x\"", "1:2: farm: unknown key; rebootctl config show lists all keys"),
         (
             "check.\"first\\n\" = \"x\"",
             "1:7: check.first\u{fffd}: unknown key; did you mean \"check.first\"?",
@@ -62,9 +59,9 @@ fn unknown_keys_are_refused_with_the_key_that_was_meant() {
 }
 
 #[test]
-fn unknown_strategies_are_refused_with_those_that_are_known() {
+fn unknown_strategy_is_rejected_with_the_list_of_valid_ones() {
     let known = "This version knows \"off\", \"reboot\", \"etcd-lock\" or \"fleet-lock\"";
-    check(&[
+    assert_errors(&[
         (
             "strategy = \"rebot\"",
             &format!(
@@ -89,7 +86,7 @@ fn unknown_strategies_are_refused_with_those_that_are_known() {
 
 #[test]
 fn wrong_types_are_refused() {
-    check(&[
+    assert_errors(&[
         ("strategy = true", "1:12: strategy: needs a string, found a boolean"),
         ("strategy = [\"off\"]", "1:12: strategy: needs a string, found an array"),
         (
@@ -115,8 +112,8 @@ fn wrong_types_are_refused() {
 }
 
 #[test]
-fn durations_need_units_that_exist() {
-    check(&[
+fn invalid_durations_are_rejected() {
+    assert_errors(&[
         (
             "[check]\ninterval = 45",
             "2:12: check.interval: needs a duration with a unit, found an integer; write \"45s\", \"45m\", \"45h\" or \"45d\"",
@@ -158,7 +155,7 @@ fn durations_need_units_that_exist() {
 }
 
 #[test]
-fn a_rate_is_a_number_with_a_unit_and_not_too_slow() {
+fn malformed_and_out_of_range_rates_are_rejected() {
     let limit = |value: &str| format!("[download]\nlimit = \"{value}\"");
     let help = "write a rate such as \"500kB/s\", \"2MiB/s\" or \"10Mbit/s\"";
     for (value, problem) in [
@@ -168,12 +165,12 @@ fn a_rate_is_a_number_with_a_unit_and_not_too_slow() {
         ("99999999999999GB/s", "is too large"),
     ] {
         let expected = format!("2:9: download.limit: \"{value}\" {problem}; {help}");
-        assert_eq!(told(&limit(value)), [expected]);
+        assert_eq!(error_messages(&limit(value)), [expected]);
     }
 }
 
 #[test]
-fn windows_must_make_sense() {
+fn invalid_windows_are_rejected() {
     let start = |value: &str| format!("[[window]]\nlength = \"4h\"\nstart = {value}");
     let clock = "is not a clock time; write hours and minutes from \"00:00\" to \"23:59\"";
     for bad in [
@@ -194,9 +191,9 @@ fn windows_must_make_sense() {
         "",
     ] {
         let expected = format!("3:9: window[0].start: \"{bad}\" {clock}");
-        assert_eq!(told(&start(&format!("\"{bad}\""))), [expected]);
+        assert_eq!(error_messages(&start(&format!("\"{bad}\""))), [expected]);
     }
-    check(&[
+    assert_errors(&[
         (
             &start("\"24:00\""),
             "3:9: window[0].start: \"24:00\" is not a clock time; write \"00:00\" and use the following day",
@@ -234,10 +231,10 @@ fn windows_must_make_sense() {
 }
 
 #[test]
-fn days_must_be_days() {
+fn invalid_days_are_rejected() {
     let days =
         |value: &str| format!("[[window]]\nstart = \"02:00\"\nlength = \"4h\"\ndays = {value}");
-    check(&[
+    assert_errors(&[
         (
             &days("[\"mon-fry\"]"),
             "4:9: window[0].days: \"fry\" is not a day of the week; did you mean \"fri\"?",
@@ -265,7 +262,11 @@ fn days_must_be_days() {
             "4:9: window[0].days: \"daly\" is not a day of the week; did you mean \"daily\"?",
         ),
     ]);
-    assert_eq!(told(&days("[\"mon-\", \"-fri\", \"mon-tue-wed\"]")).len(), 3, "all errors must be reported");
+    assert_eq!(
+        error_messages(&days("[\"mon-\", \"-fri\", \"mon-tue-wed\"]")).len(),
+        3,
+        "all errors must be reported"
+    );
 }
 
 #[test]
@@ -273,7 +274,7 @@ fn time_zones_must_exist() {
     let zone = |name: &str| {
         format!("[[window]]\nstart = \"02:00\"\nlength = \"4h\"\ntime_zone = \"{name}\"")
     };
-    check(&[
+    assert_errors(&[
         (
             &zone("Europe/Berlyn"),
             "4:13: window[0].time_zone: unknown time zone \"Europe/Berlyn\"; did you mean \"Europe/Berlin\"?",
@@ -298,16 +299,16 @@ fn time_zones_must_exist() {
         "Europe",
         "right/Europe/Berlin",
     ] {
-        let found = mistakes(&zone(bad));
+        let found = load_errors(&zone(bad));
         assert_eq!(found.len(), 1, "{bad}");
         assert_eq!(found[0].problem, format!("unknown time zone {bad:?}"));
     }
 }
 
 #[test]
-fn freezes_must_make_sense() {
+fn invalid_freezes_are_rejected() {
     let freeze = |from: &str, to: &str| format!("[[freeze]]\nfrom = {from}\nto = {to}");
-    check(&[
+    assert_errors(&[
         (
             &freeze("\"2027-01-03\"", "\"2026-12-20\""),
             "3:6: freeze[0].to: ends on 2026-12-20, before it begins on 2027-01-03; swap the dates, or write to = \"2027-01-03\" for one day",
@@ -336,7 +337,7 @@ fn freezes_must_make_sense() {
 }
 
 #[test]
-fn names_and_addresses_must_have_their_form() {
+fn malformed_names_and_addresses_are_rejected() {
     let endpoint = |value: &str| format!("[etcd]\nendpoints = [\"{value}\"]");
     let form = "write https://HOST:PORT or http://HOST:PORT, such as \"http://192.0.2.10:2379\"";
     for (bad, problem) in [
@@ -355,9 +356,9 @@ fn names_and_addresses_must_have_their_form() {
         ("http://2001:db8::1:2379", "has an invalid host name or address"),
     ] {
         let expected = format!("2:14: etcd.endpoints: \"{bad}\" {problem}; {form}");
-        assert_eq!(told(&endpoint(bad)), [expected]);
+        assert_eq!(error_messages(&endpoint(bad)), [expected]);
     }
-    check(&[
+    assert_errors(&[
         (
             &endpoint("https://etcd.example.com:2379"),
             "2:13: etcd.endpoints: https requires etcd.ca_file; set it to the certificate of the CA that \
@@ -466,27 +467,31 @@ fn names_and_addresses_must_have_their_form() {
         ),
     ]);
     for bad in ["", "/", "a/b", "/a/", "//a", "/a b", "/ä"] {
-        let found = mistakes(&format!("[etcd]\nprefix = \"{bad}\""));
+        let found = load_errors(&format!("[etcd]\nprefix = \"{bad}\""));
         assert_eq!(found[0].problem, format!("{bad:?} is not a valid prefix"));
     }
-    assert_eq!(told("[etcd]\nendpoints = [\"a\", \"http://b:1\", \"c\"]").len(), 2, "all errors must be reported");
+    assert_eq!(
+        error_messages("[etcd]\nendpoints = [\"a\", \"http://b:1\", \"c\"]").len(),
+        2,
+        "all errors must be reported"
+    );
 }
 
 #[test]
-fn values_that_do_not_go_together_are_told_where_the_last_change_was() {
+fn conflict_is_reported_in_the_file_of_higher_precedence() {
     let shipped = "[check]\nspread = \"5m\"\n";
-    let machine = Machine::new(&[
+    let machine = TestRoot::new(&[
         ("usr/lib/lockkeeper/lockkeeper.toml", shipped),
-        (ETC, "[check]\ninterval = \"10s\"\n"),
+        (ETC_CONFIG, "[check]\ninterval = \"10s\"\n"),
     ]);
-    let told = machine.relative(&machine.load().unwrap_err().to_string());
+    let message = machine.strip_root(&machine.load().unwrap_err().to_string());
     assert_eq!(
-        told,
+        message,
         "/etc/lockkeeper/lockkeeper.toml:2:12: check.interval: check.spread (5m, \
          /usr/lib/lockkeeper/lockkeeper.toml:2) is longer than check.interval (10s, \
          /etc/lockkeeper/lockkeeper.toml:2); change one of the two"
     );
-    check(&[(
+    assert_errors(&[(
         "[verify]\ntimeout = \"30s\"",
         "2:11: verify.timeout: verify.timeout (30s, /etc/lockkeeper/lockkeeper.toml:2) is not longer \
          than verify.settle (30s, built-in); change one of the two",
@@ -494,49 +499,57 @@ fn values_that_do_not_go_together_are_told_where_the_last_change_was() {
 }
 
 #[test]
-fn what_is_not_toml_is_told_beside_the_other_mistakes() {
+fn syntax_errors_are_reported_together_with_other_errors() {
     let broken = "strategy = off\n[check]\nfirst = \"1x\"\ninterval \"5m\"\n";
-    let found = mistakes(broken);
+    let found = load_errors(broken);
     let lines: Vec<_> =
-        found.iter().map(|error| (error.place.as_ref().unwrap().line, error.kind)).collect();
-    assert_eq!(lines, [(1, Kind::Syntax), (3, Kind::BadValue), (4, Kind::Syntax)], "{found:#?}");
-    let twice = told("[lock]\ngroup = \"a\"\ngroup = \"b\"");
+        found.iter().map(|error| (error.location.as_ref().unwrap().line, error.kind)).collect();
+    assert_eq!(
+        lines,
+        [
+            (1, ConfigErrorKind::Syntax),
+            (3, ConfigErrorKind::BadValue),
+            (4, ConfigErrorKind::Syntax)
+        ],
+        "{found:#?}"
+    );
+    let twice = error_messages("[lock]\ngroup = \"a\"\ngroup = \"b\"");
     assert_eq!(twice, ["3:1: duplicate key"]);
     // A syntax error must not cause follow-up errors.
-    let found = mistakes("[[window]]\nstart = 02:0\nlength = \"4h\"");
-    assert!(found.iter().all(|error| error.kind == Kind::Syntax), "{found:#?}");
+    let found = load_errors("[[window]]\nstart = 02:0\nlength = \"4h\"");
+    assert!(found.iter().all(|error| error.kind == ConfigErrorKind::Syntax), "{found:#?}");
 }
 
 #[test]
-fn columns_count_characters_and_lines_survive_other_line_ends() {
-    assert_eq!(mistakes("\"ä\" = 1")[0].place.as_ref().unwrap().column, 1);
-    let crlf = mistakes("[lock]\r\n  group = \"ö ö\"\r\n");
-    let place = crlf[0].place.as_ref().unwrap();
+fn locations_count_characters_and_handle_crlf() {
+    assert_eq!(load_errors("\"ä\" = 1")[0].location.as_ref().unwrap().column, 1);
+    let crlf = load_errors("[lock]\r\n  group = \"ö ö\"\r\n");
+    let place = crlf[0].location.as_ref().unwrap();
     assert_eq!((place.line, place.column), (2, 11));
-    let after = mistakes("[workloads]\nignore = [\"ööö\", \"x y\"]");
-    assert_eq!(after[0].place.as_ref().unwrap().column, 18);
+    let after = load_errors("[workloads]\nignore = [\"ööö\", \"x y\"]");
+    assert_eq!(after[0].location.as_ref().unwrap().column, 18);
 }
 
-const FULL: &str = "strategy = \"off\"\n[check]\nfirst = \"7m\"\n[etcd]\nendpoints = [\"http://192.0.2.1:1\"]\n[[window]]\ndays = [\"mon-fri\"]\nstart = \"02:00\"\nlength = \"4h\"\ntime_zone = \"UTC\"\n[[freeze]]\nfrom = \"2026-12-20\"\nto = \"2027-01-03\"\n";
+const VALID_CONFIG: &str = "strategy = \"off\"\n[check]\nfirst = \"7m\"\n[etcd]\nendpoints = [\"http://192.0.2.1:1\"]\n[[window]]\ndays = [\"mon-fri\"]\nstart = \"02:00\"\nlength = \"4h\"\ntime_zone = \"UTC\"\n[[freeze]]\nfrom = \"2026-12-20\"\nto = \"2027-01-03\"\n";
 
 proptest! {
     #[test]
     fn any_text_is_read_without_panic(text in "\\PC{0,80}") {
-        let _read = etc(&text);
+        let _read = load_text(&text);
     }
 
     #[test]
-    fn a_damaged_file_is_read_without_panic_and_told_within_it(
-        cut in 0..FULL.len(),
+    fn damaged_file_never_panics_and_errors_point_inside_it(
+        cut in 0..VALID_CONFIG.len(),
         length in 0..20_usize,
-        put in "[\\[\\]{}\"'=.,#\n a-z0-9:-]{0,6}",
+        inserted in "[\\[\\]{}\"'=.,#\n a-z0-9:-]{0,6}",
     ) {
-        let end = (cut + length).min(FULL.len());
-        let text = format!("{}{put}{}", &FULL[..cut], &FULL[end..]);
-        if let Err(errors) = etc(&text) {
+        let end = (cut + length).min(VALID_CONFIG.len());
+        let text = format!("{}{inserted}{}", &VALID_CONFIG[..cut], &VALID_CONFIG[end..]);
+        if let Err(errors) = load_text(&text) {
             prop_assert!(!errors.0.is_empty());
             for error in errors.0 {
-                let place = error.place.unwrap();
+                let place = error.location.unwrap();
                 let line = text.split('\n').nth(place.line - 1).unwrap();
                 prop_assert!(place.column <= line.chars().count() + 1);
                 prop_assert!(!error.problem.contains('\n'));
@@ -546,7 +559,7 @@ proptest! {
 }
 
 #[test]
-fn packages_are_chosen_by_words_that_are_understood() {
+fn invalid_origins_and_package_names_are_rejected() {
     for (line, expected) in [
         (
             "origins = \"securty\"",
@@ -562,7 +575,7 @@ fn packages_are_chosen_by_words_that_are_understood() {
             "\"Linux image\" is not a valid package name; write the name of a package, such as \"linux-image-*\"",
         ),
     ] {
-        let found = told(&format!("[packages]\n{line}")).join("\n");
+        let found = error_messages(&format!("[packages]\n{line}")).join("\n");
         let key = line.split(' ').next().unwrap();
         assert!(found.contains(&format!("packages.{key}: {expected}")), "{found}");
     }
@@ -570,62 +583,74 @@ fn packages_are_chosen_by_words_that_are_understood() {
 
 #[test]
 fn a_canary_needs_etcd_and_another_group_to_follow() {
-    let told = |text: &str| told(text).join("\n");
+    let joined_errors = |text: &str| error_messages(text).join("\n");
     for key in ["follow = \"canary\"", "publish = true"] {
-        let found = told(&format!("[canary]\n{key}"));
+        let found = joined_errors(&format!("[canary]\n{key}"));
         let name = key.split(' ').next().unwrap();
         assert!(found.starts_with("2:"), "{found}");
         assert!(found.contains(&format!("canary.{name}: needs another strategy")), "{found}");
     }
     let own = "strategy = \"etcd-lock\"\nlock.group = [\"a\", \"b\"]\ncanary.follow = \"b\"";
-    assert!(told(own).contains("canary.follow: is a group this node is in"), "{}", told(own));
-    assert!(told("[canary]\npublish = 1").contains("true or false"));
+    assert!(
+        joined_errors(own).contains("canary.follow: is a group this node is in"),
+        "{}",
+        joined_errors(own)
+    );
+    assert!(joined_errors("[canary]\npublish = 1").contains("true or false"));
 }
 
 #[test]
-fn a_fleet_lock_needs_a_server_and_one_group() {
-    let told = |text: &str| told(text).join("\n");
+fn fleet_lock_requires_a_valid_url_and_a_single_group() {
+    let joined_errors = |text: &str| error_messages(text).join("\n");
     let server = "[fleet_lock]\nurl = \"https://lock.example.com/fleet\"";
     assert_eq!(
-        told("strategy = \"fleet-lock\""),
+        joined_errors("strategy = \"fleet-lock\""),
         "1:12: strategy: \"fleet-lock\" needs fleet_lock.url; add [fleet_lock] and url = \"https://lock.example.com\""
     );
     assert_eq!(
-        told(&format!("strategy = \"fleet-lock\"\n[lock]\ngroup = [\"a\", \"b\"]\n{server}")),
+        joined_errors(&format!(
+            "strategy = \"fleet-lock\"\n[lock]\ngroup = [\"a\", \"b\"]\n{server}"
+        )),
         "3:9: lock.group: names several groups; FleetLock cannot take several slots at once: name one group"
     );
     assert_eq!(
-        told(&format!("{server}\ncert_file = \"/c\"")),
+        joined_errors(&format!("{server}\ncert_file = \"/c\"")),
         "3:13: fleet_lock.cert_file: also requires fleet_lock.key_file; set both or neither"
     );
     assert_eq!(
-        told("[fleet_lock]\nurl = \"http://192.0.2.1\"\nca_file = \"/ca\""),
+        joined_errors("[fleet_lock]\nurl = \"http://192.0.2.1\"\nca_file = \"/ca\""),
         "3:11: fleet_lock.ca_file: has no effect because fleet_lock.url is not https; use an https:// URL, or remove this key"
     );
     for (bad, problem) in [
         ("lock.example.com", "is not an HTTP or HTTPS URL"),
         ("https://", "is not an HTTP or HTTPS URL"),
         ("ftp://lock.example.com", "is not an HTTP or HTTPS URL"),
-        ("https://a@lock.example.com", "must not contain credentials, a query, a fragment or whitespace"),
-        ("https://lock.example.com?a=b", "must not contain credentials, a query, a fragment or whitespace"),
+        (
+            "https://a@lock.example.com",
+            "must not contain credentials, a query, a fragment or whitespace",
+        ),
+        (
+            "https://lock.example.com?a=b",
+            "must not contain credentials, a query, a fragment or whitespace",
+        ),
         ("https://lock.example.com/v1/pre-reboot", "is not the base URL"),
         ("https://lock.example.com/v1/", "is not the base URL"),
     ] {
-        let found = told(&format!("[fleet_lock]\nurl = \"{bad}\""));
+        let found = joined_errors(&format!("[fleet_lock]\nurl = \"{bad}\""));
         let expected = format!("2:7: fleet_lock.url: \"{bad}\" {problem}; ");
         assert!(found.starts_with(&expected), "{found}");
     }
-    let token = told("[fleet_lock]\ntoken_file = \"token\"");
+    let token = joined_errors("[fleet_lock]\ntoken_file = \"token\"");
     assert!(token.contains("\"token\" is not an absolute path"), "{token}");
 }
 
 #[test]
-fn a_probe_that_asks_nothing_or_too_much_is_refused() {
+fn invalid_probes_are_rejected() {
     let probe = |rest: &str| format!("[[probe]]\nname = \"a\"\n{rest}");
-    let one = "1:1: probe[0]: needs exactly one target; set one of http, tcp and command";
-    check(&[
-        (&probe(""), one),
-        (&probe("tcp = \"a:1\"\nhttp = \"http://a\""), one),
+    let target_error = "1:1: probe[0]: needs exactly one target; set one of http, tcp and command";
+    assert_errors(&[
+        (&probe(""), target_error),
+        (&probe("tcp = \"a:1\"\nhttp = \"http://a\""), target_error),
         ("[[probe]]\ntcp = \"a:1\"", "1:1: probe[0].name: is missing; add name = \"shop\""),
         (
             "[[probe]]\nname = \"a b\"\ntcp = \"a:1\"",
@@ -677,12 +702,12 @@ fn a_probe_that_asks_nothing_or_too_much_is_refused() {
 }
 
 #[test]
-fn a_channel_has_a_name_an_address_and_a_root() {
-    let told = |text: &str| told(&format!("[channel]\n{text}")).join("\n");
-    let somewhere = "urls = [\"http://www.example.com/c\"]";
+fn incomplete_or_invalid_channels_are_rejected() {
+    let joined_errors = |text: &str| error_messages(&format!("[channel]\n{text}")).join("\n");
+    let urls_only = "urls = [\"http://www.example.com/c\"]";
     for (text, expected) in [
         ("name = \"stable\"", "channel.name: needs channel.urls"),
-        (somewhere, "channel.urls: needs channel.name"),
+        (urls_only, "channel.urls: needs channel.name"),
         ("name = \"a/b\"", "\"a/b\" is not a valid channel name"),
         ("urls = [\"ftp://www.example.com\"]", "is not an HTTP or HTTPS URL"),
         ("urls = [\"\"]", "contains an empty URL"),
@@ -700,7 +725,7 @@ fn a_channel_has_a_name_an_address_and_a_root() {
             "channel.ca_file: has no effect because channel.urls are not https",
         ),
     ] {
-        let found = told(text);
+        let found = joined_errors(text);
         assert!(found.contains(expected), "{found}");
     }
 }

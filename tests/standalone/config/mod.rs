@@ -11,15 +11,15 @@ mod values;
 
 use std::{fs, path::PathBuf};
 
-use lockkeeper_config::{self as config, ConfigError, ConfigErrors, Loaded};
+use lockkeeper_config::{self as config, ConfigError, ConfigErrors, LoadedConfig};
 use tempfile::TempDir;
 
-const ETC: &str = "etc/lockkeeper/lockkeeper.toml";
+const ETC_CONFIG: &str = "etc/lockkeeper/lockkeeper.toml";
 
 /// A temporary root directory that holds a machine's configuration files.
-struct Machine(TempDir);
+struct TestRoot(TempDir);
 
-impl Machine {
+impl TestRoot {
     fn new(files: &[(&str, &str)]) -> Self {
         let machine = Self(tempfile::tempdir().unwrap());
         for (path, text) in files {
@@ -38,34 +38,34 @@ impl Machine {
         fs::write(path, text).unwrap();
     }
 
-    fn link(&self, path: &str, target: &str) {
+    fn symlink(&self, path: &str, target: &str) {
         let path = self.path(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::os::unix::fs::symlink(target, path).unwrap();
     }
 
-    fn load(&self) -> Result<Loaded, ConfigErrors> {
+    fn load(&self) -> Result<LoadedConfig, ConfigErrors> {
         config::load(self.0.path())
     }
 
     /// Returns the origin of `key`, with the temporary root directory removed from the path.
-    fn origin(&self, loaded: &Loaded, key: &str) -> String {
-        self.relative(&loaded.origin(key).unwrap().to_string())
+    fn origin(&self, loaded: &LoadedConfig, key: &str) -> String {
+        self.strip_root(&loaded.origin(key).unwrap().to_string())
     }
 
-    fn relative(&self, text: &str) -> String {
+    fn strip_root(&self, text: &str) -> String {
         text.replace(&format!("{}/", self.0.path().display()), "/")
     }
 }
 
 /// Loads a configuration whose only file is `/etc/lockkeeper/lockkeeper.toml` with content `text`.
-fn etc(text: &str) -> Result<Loaded, ConfigErrors> {
-    Machine::new(&[(ETC, text)]).load()
+fn load_text(text: &str) -> Result<LoadedConfig, ConfigErrors> {
+    TestRoot::new(&[(ETC_CONFIG, text)]).load()
 }
 
 /// Returns the errors in the configuration `text`. Panics if it is valid.
-fn mistakes(text: &str) -> Vec<ConfigError> {
-    match etc(text) {
+fn load_errors(text: &str) -> Vec<ConfigError> {
+    match load_text(text) {
         Ok(_) => panic!("invalid configuration was accepted:\n{text}"),
         Err(errors) => errors.0,
     }
@@ -73,14 +73,14 @@ fn mistakes(text: &str) -> Vec<ConfigError> {
 
 /// Returns the errors in the configuration `text`, each formatted as `line:column: key: problem;
 /// help`. Panics if it is valid.
-fn told(text: &str) -> Vec<String> {
-    let machine = Machine::new(&[(ETC, text)]);
+fn error_messages(text: &str) -> Vec<String> {
+    let machine = TestRoot::new(&[(ETC_CONFIG, text)]);
     match machine.load() {
         Ok(_) => panic!("invalid configuration was accepted:\n{text}"),
         Err(errors) => {
-            let shown = machine.relative(&errors.to_string());
-            let place = "/etc/lockkeeper/lockkeeper.toml:";
-            shown.lines().map(|line| line.strip_prefix(place).unwrap().to_owned()).collect()
+            let shown = machine.strip_root(&errors.to_string());
+            let file_prefix = "/etc/lockkeeper/lockkeeper.toml:";
+            shown.lines().map(|line| line.strip_prefix(file_prefix).unwrap().to_owned()).collect()
         }
     }
 }

@@ -6,28 +6,28 @@ use std::{
     os::unix::fs::{PermissionsExt as _, chown, symlink},
 };
 
-use lockkeeper_host::accounts::Credentials;
+use lockkeeper_host::accounts::UnixCredentials;
 use lockkeeper_named_files::agent_problems;
 
-use super::{ETC, Machine};
+use super::{ETC_CONFIG, TestRoot};
 
 const EXTRA_GROUP: u32 = 4321;
 
 /// Creates a test root with a file `/file`; `@` in `config` is replaced with that file's path. The
 /// root is in `/run`, because the agent's sandbox hides `/tmp`.
-fn machine(config: &str, content: &str, mode: u32) -> Machine {
-    let machine = Machine(tempfile::tempdir_in("/run").unwrap());
+fn root_with_file(config: &str, content: &str, mode: u32) -> TestRoot {
+    let machine = TestRoot(tempfile::tempdir_in("/run").unwrap());
     fs::set_permissions(machine.0.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let file = machine.path("file");
-    machine.write(ETC, config.replace('@', &format!("\"{}\"", file.display())));
+    machine.write(ETC_CONFIG, config.replace('@', &format!("\"{}\"", file.display())));
     machine.write("file", content);
     fs::set_permissions(file, fs::Permissions::from_mode(mode)).unwrap();
     machine
 }
 
-fn problems(machine: &Machine) -> String {
-    let agent = Credentials { uid: 65534, gid: 65534, groups: vec![EXTRA_GROUP] };
-    machine.relative(&agent_problems(&machine.load().unwrap(), &agent).unwrap().join("\n"))
+fn file_problems(machine: &TestRoot) -> String {
+    let agent = UnixCredentials { uid: 65534, gid: 65534, groups: vec![EXTRA_GROUP] };
+    machine.strip_root(&agent_problems(&machine.load().unwrap(), &agent).unwrap().join("\n"))
 }
 
 #[test]
@@ -54,46 +54,47 @@ fn every_named_file_must_be_readable_and_usable() {
         (probe, "ca_file", &certificate),
     ] {
         let config = format!("{before}{key} = @\n");
-        assert_eq!(problems(&machine(&config, good, 0o644)), "", "{key}");
+        assert_eq!(file_problems(&root_with_file(&config, good, 0o644)), "", "{key}");
 
-        let private = machine(&config, good, 0o640);
-        let found = problems(&private);
+        let private = root_with_file(&config, good, 0o640);
+        let found = file_problems(&private);
         assert!(found.starts_with(key) && found.contains("may not read /file"), "{key}: {found}");
         chown(private.path("file"), None, Some(EXTRA_GROUP)).unwrap();
-        assert_eq!(problems(&private), "", "{key}: a supplementary group gives access");
+        assert_eq!(file_problems(&private), "", "{key}: a supplementary group gives access");
         fs::remove_file(private.path("file")).unwrap();
-        assert!(problems(&private).contains("no such file"), "{key}");
+        assert!(file_problems(&private).contains("no such file"), "{key}");
 
-        let found = problems(&machine(&config, "\n", 0o644));
+        let found = file_problems(&root_with_file(&config, "\n", 0o644));
         assert!(found.contains("/file"), "{key}: an empty file was accepted: {found}");
     }
 }
 
 #[test]
 fn a_template_with_an_unknown_name_is_reported() {
-    let machine = machine("notify.webhook_template_file = @", r#"{"a": "{{subjekt}}"}"#, 0o644);
-    assert!(problems(&machine).contains("the template names \"subjekt\""));
+    let machine =
+        root_with_file("notify.webhook_template_file = @", r#"{"a": "{{subjekt}}"}"#, 0o644);
+    assert!(file_problems(&machine).contains("the template names \"subjekt\""));
 }
 
 #[test]
 fn files_of_another_strategy_and_masked_drop_ins_are_not_tested() {
-    let machine = machine("fleet_lock.token_file = @", "secret", 0o600);
-    machine.link("etc/lockkeeper/conf.d/masked.toml", "/dev/null");
-    assert_eq!(problems(&machine), "");
+    let machine = root_with_file("fleet_lock.token_file = @", "secret", 0o600);
+    machine.symlink("etc/lockkeeper/conf.d/masked.toml", "/dev/null");
+    assert_eq!(file_problems(&machine), "");
 }
 
 #[test]
 fn the_configuration_itself_must_be_readable() {
-    let machine = machine("", "", 0o644);
-    fs::set_permissions(machine.path(ETC), fs::Permissions::from_mode(0o600)).unwrap();
-    assert!(problems(&machine).contains("may not read /etc/lockkeeper/lockkeeper.toml"));
+    let machine = root_with_file("", "", 0o644);
+    fs::set_permissions(machine.path(ETC_CONFIG), fs::Permissions::from_mode(0o600)).unwrap();
+    assert!(file_problems(&machine).contains("may not read /etc/lockkeeper/lockkeeper.toml"));
 }
 
 #[test]
-fn a_file_that_the_sandbox_hides_is_reported_also_behind_a_link() {
-    let machine = machine("notify.webhook_token_file = @", "", 0o644);
+fn symlink_to_a_file_hidden_by_the_sandbox_is_reported() {
+    let machine = root_with_file("notify.webhook_token_file = @", "", 0o644);
     let hidden = tempfile::NamedTempFile::new_in("/tmp").unwrap();
     fs::remove_file(machine.path("file")).unwrap();
     symlink(hidden.path(), machine.path("file")).unwrap();
-    assert!(problems(&machine).contains("its sandbox hides /tmp"));
+    assert!(file_problems(&machine).contains("its sandbox hides /tmp"));
 }

@@ -4,36 +4,37 @@ use std::{path::Path, time::Duration};
 
 use jiff::civil::{Weekday, date, time};
 use lockkeeper_config::{
-    self as config, Loaded, Origin, duration,
-    probes::{Probe, Target},
+    self as config, LoadedConfig, Origin, duration,
+    probes::{Probe, ProbeTarget},
     rate::Rate,
     settings::{
-        ApplyMode, Battery, BootComplete, Metered, NewDependencies, OldKernels, OnFailure, Phased,
-        Removals, Resurrected, Snapshot, Strategy, Users, WithoutWayBack,
+        ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy, MeteredPolicy,
+        NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure, PhasedUpdatePolicy,
+        RemovalPolicy, ResurrectedPolicy, SnapshotBackend, Strategy,
     },
 };
 use lockkeeper_core::{
-    fleet::missed::Rules,
+    fleet::missing::MissingMachinePolicy,
     packages::choice::Origins,
-    reboot::{reboot_kind::Fast, stale::Mode},
+    reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
     text::{self, Precision},
-    window::Monthly,
+    window::MonthlyWeekday,
 };
 use proptest::prelude::*;
 
-use super::{ETC, Machine, etc};
+use super::{ETC_CONFIG, TestRoot, load_text};
 
-fn with(text: &str) -> Loaded {
-    match etc(text) {
+fn load_valid(text: &str) -> LoadedConfig {
+    match load_text(text) {
         Ok(loaded) => loaded,
         Err(errors) => panic!("valid configuration was rejected:\n{text}\n{errors}"),
     }
 }
 
 #[test]
-fn every_strategy_is_known_by_its_name() {
+fn every_strategy_is_parsed_from_its_name() {
     for strategy in Strategy::ALL {
-        let loaded = with(&format!(
+        let loaded = load_valid(&format!(
             "strategy = \"{}\"\n[fleet_lock]\nurl = \"http://192.0.2.1:3333\"",
             strategy.name()
         ));
@@ -42,8 +43,8 @@ fn every_strategy_is_known_by_its_name() {
 }
 
 #[test]
-fn every_key_arrives_where_it_belongs() {
-    let settings = with(
+fn every_key_sets_its_settings_field() {
+    let settings = load_valid(
         "strategy = \"etcd-lock\"\n\
          check = { first = \"1s\", interval = \"2m\", spread = \"3s\" }\n\
          channel = { name = \"stable\", urls = [\"https://www.example.com/c\", \"https://192.0.2.1/c\"], \
@@ -100,70 +101,74 @@ fn every_key_arrives_where_it_belongs() {
     );
     assert_eq!(settings.etcd.prefix, "/a/b");
     assert_eq!(settings.etcd.timeout, Duration::from_millis(500));
-    let rules = Rules { forget_after: None, free_slots_after: Some(secs(2 * 3600)) };
+    let rules = MissingMachinePolicy { forget_after: None, free_slots_after: Some(secs(2 * 3600)) };
     assert_eq!(settings.fleet, rules);
     assert_eq!(settings.drain.wait, secs(6));
     assert_eq!(settings.balancer.address.as_deref(), Some("2001:db8::7"));
-    assert_eq!(settings.hooks.limit("pre-apply/10-pool"), secs(65 * 60), "the first match wins");
-    assert_eq!(settings.hooks.limit("in-service/10-pool"), secs(2 * 60));
-    assert_eq!(settings.hooks.limit("in-service/20-pool"), secs(15 * 60));
+    assert_eq!(
+        settings.hooks.timeout_for("pre-apply/10-pool"),
+        secs(65 * 60),
+        "the first match wins"
+    );
+    assert_eq!(settings.hooks.timeout_for("in-service/10-pool"), secs(2 * 60));
+    assert_eq!(settings.hooks.timeout_for("in-service/20-pool"), secs(15 * 60));
     assert!(settings.hooks.is_advisory("post-boot/mail"));
     assert!(!settings.hooks.is_advisory("pre-apply/mail"));
-    assert_eq!(settings.blockers.users, Users::Wait);
+    assert_eq!(settings.blockers.users, LoggedInUsersPolicy::Wait);
     assert_eq!(settings.blockers.notice, secs(15));
     assert_eq!(settings.blockers.units, ["backup-*.service"]);
-    assert_eq!(settings.blockers.battery, Battery::Wait);
-    assert_eq!(settings.download.limit.map(Rate::bytes), Some(1_250_000));
-    assert_eq!(settings.download.on_metered, Metered::Wait);
+    assert_eq!(settings.blockers.battery, BatteryPolicy::Wait);
+    assert_eq!(settings.download.limit.map(Rate::bytes_per_second), Some(1_250_000));
+    assert_eq!(settings.download.on_metered, MeteredPolicy::Wait);
     let alerts = settings.blockers.alerts.as_ref().unwrap();
     assert_eq!(alerts.url, "https://monitoring.example.com/prometheus");
     assert_eq!(alerts.ignore, ["Watchdog"]);
     assert_eq!(alerts.ca_file.as_deref(), Some(Path::new("/etc/lockkeeper/prometheus.pem")));
     assert_eq!(alerts.token_file.as_deref(), Some(Path::new("/etc/lockkeeper/token")));
-    assert_eq!(settings.reboot.fast, Fast::Kexec);
+    assert_eq!(settings.reboot.fast, FastRebootMode::Kexec);
     assert_eq!(settings.reboot.timeout, secs(7 * 60));
     assert_eq!(settings.verify.grace, secs(8));
     assert_eq!(settings.verify.settle, secs(9));
     assert_eq!(settings.verify.timeout, secs(10));
     assert_eq!(settings.verify.check_timeout, secs(15));
     assert!(!settings.verify.foreign_checks);
-    assert_eq!(settings.verify.boot_complete, BootComplete::Require);
+    assert_eq!(settings.verify.boot_complete, BootCompletePolicy::Require);
     assert_eq!(settings.schedule.spread, secs(11 * 60));
     assert_eq!(settings.schedule.min_remaining, secs(12 * 60));
     let patterns = vec!["o=Docker,a=${codename}".to_owned()];
     assert_eq!(settings.packages.origins, Origins::Patterns(patterns));
     assert_eq!(settings.packages.allow, ["lib*"]);
     assert_eq!(settings.packages.deny, ["libx"]);
-    assert_eq!(settings.packages.new_dependencies, NewDependencies::Refuse);
-    assert_eq!(settings.packages.removals, Removals::Allow);
-    assert_eq!(settings.packages.phased, Phased::Ignore);
+    assert_eq!(settings.packages.new_dependencies, NewDependencyPolicy::Refuse);
+    assert_eq!(settings.packages.removals, RemovalPolicy::Allow);
+    assert_eq!(settings.packages.phased, PhasedUpdatePolicy::Ignore);
     assert_eq!(settings.packages.apply, ApplyMode::Offline);
     assert_eq!(settings.packages.on_failure, OnFailure::Stay);
-    assert_eq!(settings.packages.without_way_back, WithoutWayBack::Refuse);
-    assert_eq!(settings.packages.old_kernels, OldKernels::Keep);
-    assert_eq!(settings.packages.snapshot, Snapshot::Btrfs);
+    assert_eq!(settings.packages.without_way_back, NoRollbackPolicy::Refuse);
+    assert_eq!(settings.packages.old_kernels, OldKernelPolicy::Keep);
+    assert_eq!(settings.packages.snapshot, SnapshotBackend::Btrfs);
     assert_eq!(settings.packages.keep_rollback, secs(0));
     assert_eq!(settings.packages.lock_wait, secs(13 * 60));
     assert_eq!(settings.packages.stalled_after, secs(14 * 60));
     assert!(settings.canary.publish);
     assert_eq!(settings.canary.follow.as_deref(), Some("first"));
     assert_eq!(settings.canary.soak, secs(14 * 60));
-    assert_eq!(settings.services.restart, Mode::List);
+    assert_eq!(settings.services.restart, StaleRestartMode::List);
     assert_eq!(settings.services.never, ["sql*"]);
     assert_eq!(settings.services.by_reboot, ["a.service"]);
     assert_eq!(settings.workloads.ignore, ["foo*.service"]);
-    assert_eq!(settings.workloads.resurrected, Resurrected::Stop);
+    assert_eq!(settings.workloads.resurrected, ResurrectedPolicy::Stop);
     assert_eq!(settings.workloads.users, ["alice", "ci-*"]);
     assert_eq!(settings.workloads.start_anyway, ["report"]);
     assert_eq!(settings.containers.pull, ["registry.example.com/*"]);
-    assert_eq!(settings.containers.pulled(), ["registry.example.com/*", "web:*"]);
+    assert_eq!(settings.containers.pull_patterns(), ["registry.example.com/*", "web:*"]);
     assert_eq!(settings.slots.deadline, secs(90));
     assert_eq!(settings.slots.carry, ["/etc/ssh/*"]);
     assert_eq!(settings.slots.share, ["/srv", "/var", "/data/db"]);
 }
 
 #[test]
-fn days_are_named_alone_in_ranges_over_the_week_end_and_in_lists() {
+fn days_accept_names_lists_and_wrapping_ranges() {
     use Weekday::{Friday, Monday, Saturday, Sunday, Thursday, Tuesday, Wednesday};
     let week = [Monday, Tuesday, Wednesday, Thursday, Friday, Saturday, Sunday];
     let rows: [(&str, &[Weekday]); 18] = [
@@ -188,17 +193,17 @@ fn days_are_named_alone_in_ranges_over_the_week_end_and_in_lists() {
     ];
     for (text, expected) in rows {
         let loaded =
-            with(&format!("[[window]]\ndays = {text}\nstart = \"02:00\"\nlength = \"4h\"\n"));
+            load_valid(&format!("[[window]]\ndays = {text}\nstart = \"02:00\"\nlength = \"4h\"\n"));
         assert_eq!(loaded.settings.schedule.windows[0].days, expected, "{text}");
     }
-    let loaded = with("[[window]]\nstart = \"02:00\"\nlength = \"4h\"\n");
+    let loaded = load_valid("[[window]]\nstart = \"02:00\"\nlength = \"4h\"\n");
     assert_eq!(loaded.settings.schedule.windows[0].days, week, "the default is every day");
 }
 
 #[test]
-fn values_may_be_written_as_people_type_them() {
+fn informal_spellings_of_values_are_accepted() {
     let window = |text: &str| {
-        let mut loaded = with(&format!("[[window]]\n{text}\n"));
+        let mut loaded = load_valid(&format!("[[window]]\n{text}\n"));
         loaded.settings.schedule.windows.remove(0)
     };
     for (start, clock) in [
@@ -214,13 +219,13 @@ fn values_may_be_written_as_people_type_them() {
     let night = window("start = \"22:00\"\nend = \"06:00\"\ndays = [\"last fri\", \"2nd tue\"]");
     assert_eq!((night.length, night.end), (Duration::from_secs(8 * 3600), Some(time(6, 0, 0, 0))));
     let monthly = [(2, Weekday::Tuesday), (-1, Weekday::Friday)];
-    assert_eq!(night.monthly, monthly.map(|(which, day)| Monthly { which, day }));
+    assert_eq!(night.monthly, monthly.map(|(which, day)| MonthlyWeekday { nth: which, day }));
     assert_eq!(
         window("start = \"20:00\"\nend = \"24:00\"\nlength = \"4h\"").length.as_secs(),
         4 * 3600
     );
 
-    let settings = with(
+    let settings = load_valid(
         "strategy = \"Etcd_Lock\"\n[etcd]\nendpoints = \"http://192.0.2.1:2379/\"\n\
          [packages]\norigins = \"o=Docker,a=${codename}\"\n[workloads]\nignore = \"a.service\"\n",
     )
@@ -235,7 +240,7 @@ fn values_may_be_written_as_people_type_them() {
 }
 
 #[test]
-fn another_way_to_a_lock_leads_to_the_same_lock() {
+fn connection_details_do_not_change_the_identity_of_the_lock() {
     let usual = [
         ("etcd.endpoints", "etcd.endpoints = [\"https://etcd-1.example.com:2379\"]\n"),
         ("etcd.ca_file", "etcd.ca_file = \"/etc/ca.pem\"\n"),
@@ -243,7 +248,7 @@ fn another_way_to_a_lock_leads_to_the_same_lock() {
     let choice = |more: &str| {
         let usual = usual.iter().filter(|(key, _)| !more.contains(key)).map(|(_, line)| *line);
         let text = format!("strategy = \"etcd-lock\"\n{}{more}", usual.collect::<String>());
-        with(&text).settings.lock_choice()
+        load_valid(&text).settings.lock_selection()
     };
     let plain = choice("");
     for (same, more) in [
@@ -262,8 +267,8 @@ fn another_way_to_a_lock_leads_to_the_same_lock() {
 }
 
 #[test]
-fn times_and_dates_may_be_text_or_tomls_own() {
-    let loaded = with(
+fn times_and_dates_may_be_strings_or_native_toml_values() {
+    let loaded = load_valid(
         "window = [{ start = \"23:59\", length = \"7d\" }, { start = 02:30, length = \"4h\" }, { start = 00:00:00, length = \"4h\" }]\n\
          [[freeze]]\nfrom = 2026-12-20\nto = \"2027-01-03\"\nreason = \"year end\"\n",
     );
@@ -276,9 +281,10 @@ fn times_and_dates_may_be_text_or_tomls_own() {
 }
 
 #[test]
-fn zones_are_found_by_name_and_have_their_own_spelling() {
-    let loaded =
-        with("[[window]]\nstart = \"02:00\"\nlength = \"4h\"\ntime_zone = \"europe/berlin\"\n");
+fn zone_names_are_case_insensitive_and_shown_canonically() {
+    let loaded = load_valid(
+        "[[window]]\nstart = \"02:00\"\nlength = \"4h\"\ntime_zone = \"europe/berlin\"\n",
+    );
     let zone = &loaded.settings.schedule.windows[0].zone;
     assert_eq!(zone.iana_name(), Some("Europe/Berlin"));
     let shown = loaded.keys.iter().find(|key| key.key == "window[0].time_zone").unwrap();
@@ -286,9 +292,9 @@ fn zones_are_found_by_name_and_have_their_own_spelling() {
 }
 
 #[test]
-fn without_a_zone_the_machines_own_counts_and_the_origin_says_how_it_was_found() {
+fn time_zone_defaults_to_the_system_zone_and_reports_its_source() {
     let window = "[[window]]\nstart = \"02:00\"\nlength = \"4h\"\n";
-    let found = |machine: &Machine| {
+    let detected_zone = |machine: &TestRoot| {
         let loaded = machine.load().unwrap();
         let key = loaded.keys.iter().find(|key| key.key == "window[0].time_zone").unwrap();
         let offset =
@@ -298,22 +304,22 @@ fn without_a_zone_the_machines_own_counts_and_the_origin_says_how_it_was_found()
     let expect = |name: &str, hours, origin: &str| (name.to_owned(), hours, origin.to_owned());
     let system = "system zone (/etc/localtime)";
 
-    let machine = Machine::new(&[(ETC, window)]);
-    assert_eq!(found(&machine), expect("UTC", 0, "UTC (there is no /etc/localtime)"));
+    let machine = TestRoot::new(&[(ETC_CONFIG, window)]);
+    assert_eq!(detected_zone(&machine), expect("UTC", 0, "UTC (there is no /etc/localtime)"));
 
-    machine.link("etc/localtime", "/usr/share/zoneinfo/Asia/Tokyo");
-    assert_eq!(found(&machine), expect("Asia/Tokyo", 9, system));
+    machine.symlink("etc/localtime", "/usr/share/zoneinfo/Asia/Tokyo");
+    assert_eq!(detected_zone(&machine), expect("Asia/Tokyo", 9, system));
 
-    let machine = Machine::new(&[(ETC, window)]);
-    machine.link("etc/localtime", "../usr/share/zoneinfo/Asia/Tokyo");
-    assert_eq!(found(&machine), expect("Asia/Tokyo", 9, system));
+    let machine = TestRoot::new(&[(ETC_CONFIG, window)]);
+    machine.symlink("etc/localtime", "../usr/share/zoneinfo/Asia/Tokyo");
+    assert_eq!(detected_zone(&machine), expect("Asia/Tokyo", 9, system));
 
-    let machine = Machine::new(&[(ETC, window)]);
+    let machine = TestRoot::new(&[(ETC_CONFIG, window)]);
     machine.write("etc/localtime", std::fs::read("/usr/share/zoneinfo/Asia/Tokyo").unwrap());
-    assert_eq!(found(&machine), expect("localtime", 9, system));
+    assert_eq!(detected_zone(&machine), expect("localtime", 9, system));
 
     machine.write("etc/localtime", "nonsense");
-    let (name, hours, origin) = found(&machine);
+    let (name, hours, origin) = detected_zone(&machine);
     assert_eq!((name.as_str(), hours), ("UTC", 0));
     assert!(origin.starts_with("UTC (/etc/localtime cannot be used: "), "{origin}");
 
@@ -323,7 +329,8 @@ fn without_a_zone_the_machines_own_counts_and_the_origin_says_how_it_was_found()
 
 #[test]
 fn origins_name_file_and_line_of_each_key() {
-    let machine = Machine::new(&[(ETC, "# one\nstrategy = \"off\"\n\n[check]\nfirst = \"1m\"\n")]);
+    let machine =
+        TestRoot::new(&[(ETC_CONFIG, "# one\nstrategy = \"off\"\n\n[check]\nfirst = \"1m\"\n")]);
     let loaded = machine.load().unwrap();
     assert_eq!(machine.origin(&loaded, "strategy"), "/etc/lockkeeper/lockkeeper.toml:2");
     assert_eq!(machine.origin(&loaded, "check.first"), "/etc/lockkeeper/lockkeeper.toml:5");
@@ -332,7 +339,7 @@ fn origins_name_file_and_line_of_each_key() {
 }
 
 #[test]
-fn durations_are_read_and_written_alike() {
+fn durations_are_parsed_and_formatted_consistently() {
     let rows = [
         ("45m", 45 * 60_000, "45m"),
         ("1h30m", 90 * 60_000, "1h 30m"),
@@ -373,7 +380,7 @@ fn durations_are_read_and_written_alike() {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_back(millis in any::<u64>()) {
+    fn formatted_durations_round_trip(millis in any::<u64>()) {
         let duration = Duration::from_millis(millis);
         prop_assert_eq!(duration::parse(&text::duration(duration, Precision::Exact)), Ok(duration));
     }
@@ -387,8 +394,8 @@ proptest! {
 }
 
 #[test]
-fn a_probe_asks_one_thing_and_has_quiet_defaults() {
-    let probes = with(
+fn probes_are_parsed_with_their_target_and_defaults() {
+    let probes = load_valid(
         "[[probe]]\nname = \"shop\"\nhttp = \"https://[::1]:8443/healthz?full=1\"\nstatus = \"200-399\"\n\
          ca_file = \"/etc/ssl/shop.pem\"\ntimeout = \"1s\"\n\
          [[probe]]\nname = \"plain\"\nhttp = \"http://127.0.0.1:8080/\"\n\
@@ -398,7 +405,7 @@ fn a_probe_asks_one_thing_and_has_quiet_defaults() {
     )
     .settings
     .probes;
-    let http = |url: &str, status, ca_file: Option<&str>| Target::Http {
+    let http = |url: &str, status, ca_file: Option<&str>| ProbeTarget::Http {
         url: url.to_owned(),
         status,
         ca_file: ca_file.map(Into::into),
@@ -412,8 +419,8 @@ fn a_probe_asks_one_thing_and_has_quiet_defaults() {
         ),
         ("plain", http("http://127.0.0.1:8080/", 200..=299, None), 5),
         ("exact", http("http://127.0.0.1", 401..=401, None), 5),
-        ("db-1", Target::Tcp("db.example.com:5432".to_owned()), 5),
-        ("queue", Target::Command(argv), 5),
+        ("db-1", ProbeTarget::Tcp("db.example.com:5432".to_owned()), 5),
+        ("queue", ProbeTarget::Command(argv), 5),
     ];
     let expected = expected.map(|(name, target, timeout)| Probe {
         name: name.to_owned(),
@@ -424,9 +431,11 @@ fn a_probe_asks_one_thing_and_has_quiet_defaults() {
 }
 
 #[test]
-fn packages_are_denied_by_regular_expressions_as_well() {
-    let machine =
-        Machine::new(&[(ETC, "[packages]\ndeny = [\"lab-.*\", \"python3.*\", \"nginx\"]\n")]);
+fn deny_entries_that_look_like_regexes_also_match_as_globs() {
+    let machine = TestRoot::new(&[(
+        ETC_CONFIG,
+        "[packages]\ndeny = [\"lab-.*\", \"python3.*\", \"nginx\"]\n",
+    )]);
     let deny = machine.load().unwrap().settings.packages.deny;
     assert_eq!(deny, ["lab-.*", "python3.*", "nginx", "lab-*", "python3"]);
 }

@@ -5,10 +5,10 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use lockkeeper_core::{
     cycle::{
-        adopt::{Startup, adopt, joins_queue, renew_nonce},
+        adopt::{StartupFacts, adopt_state, joins_queue, renew_nonce},
         effect::Effect,
         explain::explain,
-        identity::{Fingerprint, Origin},
+        identity::{Fingerprint, StateOrigin},
         resume::resume,
         state::{Phase, State},
     },
@@ -16,34 +16,34 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::hardware::mac_addresses;
 use support::{
-    builders::{NOON, boot, job, now, quiet},
+    builders::{NOON, boot, idle_state, job, now},
     claims,
 };
 
 use super::situations::{self, Situation};
 
-const TEMPLATES_NONCE: &str = "nonce of the template";
+const TEMPLATE_NONCE: &str = "nonce of the template";
 
-fn set(words: &str) -> BTreeSet<String> {
+fn word_set(words: &str) -> BTreeSet<String> {
     words.split_whitespace().map(str::to_owned).collect()
 }
 
-fn machine(node: &str, hardware: &str, name: &str, addresses: &str) -> Fingerprint {
+fn new_fingerprint(node: &str, hardware: &str, name: &str, addresses: &str) -> Fingerprint {
     Fingerprint {
         node: node.into(),
-        hardware: set(hardware),
+        hardware: word_set(hardware),
         name: name.into(),
-        addresses: set(addresses),
+        addresses: word_set(addresses),
     }
 }
 
 /// Returns the fingerprint of the original machine, from which the clones are copied.
-fn template() -> Fingerprint {
-    machine("id", "mac-1", "web-1", "ip-1")
+fn template_fingerprint() -> Fingerprint {
+    new_fingerprint("id", "mac-1", "web-1", "ip-1")
 }
 
-fn startup(fingerprint: Fingerprint, in_boot: u32, wall_secs: i64) -> Startup {
-    Startup {
+fn startup_facts(fingerprint: Fingerprint, in_boot: u32, wall_secs: i64) -> StartupFacts {
+    StartupFacts {
         fingerprint,
         boot: boot(in_boot),
         random: format!("random of boot {in_boot}"),
@@ -54,87 +54,114 @@ fn startup(fingerprint: Fingerprint, in_boot: u32, wall_secs: i64) -> Startup {
 }
 
 /// Returns every situation of the transition table, as stored by the machine `writer`.
-fn stored_by(writer: &Fingerprint) -> Vec<Situation> {
-    let mut rows = situations::all();
+fn situations_stored_by(writer: &Fingerprint) -> Vec<Situation> {
+    let mut rows = situations::all_situations();
     for row in &mut rows {
-        renew_nonce(&mut row.state, TEMPLATES_NONCE.to_owned(), writer.clone());
+        renew_nonce(&mut row.state, TEMPLATE_NONCE.to_owned(), writer.clone());
     }
     rows
 }
 
-fn is_waiting(state: &State) -> bool {
+fn is_in_queue(state: &State) -> bool {
     matches!(state.phase, Phase::Queued { .. } | Phase::Leaving)
 }
 
 #[test]
-fn hardware_decides_and_without_it_a_new_name_together_with_a_new_address() {
-    use Origin::{AnotherMachine, ThisMachine, Unproven};
+fn clone_is_detected_by_hardware_or_else_by_a_new_name_and_address() {
+    use StateOrigin::{AnotherMachine, ThisMachine, Unproven};
     for (case, hardware_before, current, expected) in [
-        ("a reboot", "a", machine("id", "a", "web-1", "ip-1"), ThisMachine),
-        ("renamed and moved", "a", machine("id", "a", "web-9", "ip-9"), ThisMachine),
-        ("a card is late", "a b", machine("id", "a", "web-9", ""), ThisMachine),
-        ("a card was added", "a", machine("id", "a b", "web-9", "ip-9"), ThisMachine),
+        ("a reboot", "a", new_fingerprint("id", "a", "web-1", "ip-1"), ThisMachine),
+        ("renamed and moved", "a", new_fingerprint("id", "a", "web-9", "ip-9"), ThisMachine),
+        ("a card is late", "a b", new_fingerprint("id", "a", "web-9", ""), ThisMachine),
+        ("a card was added", "a", new_fingerprint("id", "a b", "web-9", "ip-9"), ThisMachine),
         (
             "a clone in everything but hardware",
             "a",
-            machine("id", "b", "web-1", "ip-1"),
+            new_fingerprint("id", "b", "web-1", "ip-1"),
             AnotherMachine,
         ),
-        ("a new machine id", "a", machine("new", "a", "web-1", "ip-1"), AnotherMachine),
-        ("one of two cards replaced", "a b", machine("id", "a c", "web-1", "ip-2"), Unproven),
+        ("a new machine id", "a", new_fingerprint("new", "a", "web-1", "ip-1"), AnotherMachine),
+        (
+            "one of two cards replaced",
+            "a b",
+            new_fingerprint("id", "a c", "web-1", "ip-2"),
+            Unproven,
+        ),
         (
             "a clone with a shared NAT card",
             "a b",
-            machine("id", "a c", "web-2", "ip-2"),
+            new_fingerprint("id", "a c", "web-2", "ip-2"),
             AnotherMachine,
         ),
-        ("no card yet", "a", machine("id", "", "web-1", ""), Unproven),
-        ("no hardware, renamed", "", machine("id", "", "web-9", "ip-1"), Unproven),
-        ("no hardware, renamed, no address yet", "", machine("id", "", "web-9", ""), Unproven),
-        ("no hardware, moved", "", machine("id", "", "web-1", "ip-9"), Unproven),
-        ("no hardware, a clone", "", machine("id", "", "web-2", "ip-2"), AnotherMachine),
+        ("no card yet", "a", new_fingerprint("id", "", "web-1", ""), Unproven),
+        ("no hardware, renamed", "", new_fingerprint("id", "", "web-9", "ip-1"), Unproven),
+        (
+            "no hardware, renamed, no address yet",
+            "",
+            new_fingerprint("id", "", "web-9", ""),
+            Unproven,
+        ),
+        ("no hardware, moved", "", new_fingerprint("id", "", "web-1", "ip-9"), Unproven),
+        ("no hardware, a clone", "", new_fingerprint("id", "", "web-2", "ip-2"), AnotherMachine),
     ] {
-        let recorded = machine("id", hardware_before, "web-1", "ip-1");
+        let recorded = new_fingerprint("id", hardware_before, "web-1", "ip-1");
         assert_eq!(recorded.origin(&current), expected, "{case}");
     }
 }
 
 #[test]
-fn a_clone_neither_continues_the_cycle_nor_knows_the_slot_in_any_phase() {
-    let templates_slot = Holder { nonce: TEMPLATES_NONCE.to_owned(), ..claims::holder("id") };
-    for clone in [machine("id", "mac-2", "web-2", "ip-2"), machine("new", "mac-2", "web-2", "ip-2")]
-    {
-        for Situation { name, state: copied, policy, now, .. } in stored_by(&template()) {
-            let state =
-                adopt(Some(copied.clone()), &Startup { now, ..startup(clone.clone(), 2, 0) });
+fn clone_inherits_neither_the_cycle_nor_the_slot_in_any_phase() {
+    let template_holder = Holder { nonce: TEMPLATE_NONCE.to_owned(), ..claims::holder("id") };
+    for clone in [
+        new_fingerprint("id", "mac-2", "web-2", "ip-2"),
+        new_fingerprint("new", "mac-2", "web-2", "ip-2"),
+    ] {
+        for Situation { name, state: copied, policy, now, .. } in
+            situations_stored_by(&template_fingerprint())
+        {
+            let state = adopt_state(
+                Some(copied.clone()),
+                &StartupFacts { now, ..startup_facts(clone.clone(), 2, 0) },
+            );
             let step = resume(state, &boot(2), &policy, now);
             let state = &step.state;
             assert!(matches!(state.phase, Phase::Steady | Phase::Probing { .. }), "{name}");
             let harmless = |effect: &Effect| matches!(effect, Effect::Check | Effect::Probe);
             assert!(step.effects.iter().all(|(_, effect)| harmless(effect)), "{name}");
-            assert_ne!(state.nonce, TEMPLATES_NONCE, "{name}");
-            assert_eq!(state.identity.as_ref().unwrap().nonce_of(&templates_slot), None, "{name}");
+            assert_ne!(state.nonce, TEMPLATE_NONCE, "{name}");
+            assert_eq!(state.identity.as_ref().unwrap().nonce_of(&template_holder), None, "{name}");
             assert_eq!((state.outage, &state.request), (None, &None), "{name}");
             assert_eq!(state.denied, copied.denied, "{name}");
-            assert_eq!(state.staged.is_some(), copied.phase.word() == "applying", "{name}");
+            assert_eq!(state.staged.is_some(), copied.phase.name() == "applying", "{name}");
             let also = explain(state, &policy, now).also;
             let reported = also.iter().any(|verdict| verdict.code == "cycle-abandoned");
-            assert_eq!(reported, copied.phase.held().is_some(), "{name}");
+            assert_eq!(reported, copied.phase.job_holding_slot().is_some(), "{name}");
         }
     }
 }
 
 #[test]
-fn a_machine_keeps_its_cycle_and_its_nonce_in_any_phase() {
-    let moved = machine("id", "mac-1", "web-9", "ip-9");
-    let hot_swapped = machine("id", "mac-9", "web-1", "ip-1");
+fn original_machine_keeps_its_cycle_and_nonce_in_any_phase() {
+    let moved = new_fingerprint("id", "mac-1", "web-9", "ip-9");
+    let hot_swapped = new_fingerprint("id", "mac-9", "web-1", "ip-1");
     for (case, rows, current, in_boot) in [
-        ("renamed and moved across a reboot", stored_by(&template()), &moved, 2),
-        ("new hardware without a reboot", stored_by(&template()), &hot_swapped, 1),
-        ("stored by version 0.1", situations::all(), &moved, 2),
+        (
+            "renamed and moved across a reboot",
+            situations_stored_by(&template_fingerprint()),
+            &moved,
+            2,
+        ),
+        (
+            "new hardware without a reboot",
+            situations_stored_by(&template_fingerprint()),
+            &hot_swapped,
+            1,
+        ),
+        ("stored by version 0.1", situations::all_situations(), &moved, 2),
     ] {
         for Situation { name, state: stored, .. } in rows {
-            let state = adopt(Some(stored.clone()), &startup(current.clone(), in_boot, NOON));
+            let state =
+                adopt_state(Some(stored.clone()), &startup_facts(current.clone(), in_boot, NOON));
             assert_eq!(state.identity.as_ref().unwrap().fingerprint, *current, "{case}: {name}");
             let rest = State { identity: stored.identity.clone(), outage: stored.outage, ..state };
             assert_eq!(rest, stored, "{case}: {name}");
@@ -143,26 +170,26 @@ fn a_machine_keeps_its_cycle_and_its_nonce_in_any_phase() {
 }
 
 #[test]
-fn without_proof_a_machine_ends_its_cycle_but_queues_under_a_new_nonce() {
-    let no_hardware = machine("id", "", "web-1", "ip-1");
-    let templates_slot = Holder { nonce: TEMPLATES_NONCE.to_owned(), ..claims::holder("id") };
-    for Situation { name, state: stored, .. } in stored_by(&no_hardware) {
-        let state = adopt(Some(stored.clone()), &startup(no_hardware.clone(), 2, NOON));
+fn machine_of_unproven_identity_continues_its_cycle_but_queues_with_a_new_nonce() {
+    let no_hardware = new_fingerprint("id", "", "web-1", "ip-1");
+    let template_holder = Holder { nonce: TEMPLATE_NONCE.to_owned(), ..claims::holder("id") };
+    for Situation { name, state: stored, .. } in situations_stored_by(&no_hardware) {
+        let state = adopt_state(Some(stored.clone()), &startup_facts(no_hardware.clone(), 2, NOON));
         assert_eq!(state.phase, stored.phase, "{name}");
-        assert_eq!(state.nonce != TEMPLATES_NONCE, is_waiting(&stored), "{name}");
-        let forgotten = state.identity.unwrap().nonce_of(&templates_slot).is_none();
-        assert_eq!(forgotten, is_waiting(&stored), "{name}");
+        assert_eq!(state.nonce != TEMPLATE_NONCE, is_in_queue(&stored), "{name}");
+        let forgotten = state.identity.unwrap().nonce_of(&template_holder).is_none();
+        assert_eq!(forgotten, is_in_queue(&stored), "{name}");
     }
 }
 
 #[test]
-fn perfect_copies_queue_under_different_nonces_and_recognise_only_their_own_slots() {
-    let steady = quiet(now(NOON, 0));
+fn identical_clones_queue_with_different_nonces_and_recognise_only_their_own_slots() {
+    let steady = idle_state(now(NOON, 0));
     let queued = State { phase: Phase::Queued { job: job(None) }, ..steady.clone() };
     assert!(joins_queue(&steady, &queued) && !joins_queue(&queued, &queued));
     let mut state = queued;
-    renew_nonce(&mut state, "first".to_owned(), template());
-    renew_nonce(&mut state, "second".to_owned(), template());
+    renew_nonce(&mut state, "first".to_owned(), template_fingerprint());
+    renew_nonce(&mut state, "second".to_owned(), template_fingerprint());
     assert_eq!(state.nonce, "second");
     let identity = state.identity.unwrap();
     for (nonce, boot_id, own) in [
@@ -180,16 +207,19 @@ fn perfect_copies_queue_under_different_nonces_and_recognise_only_their_own_slot
 }
 
 #[test]
-fn only_the_reboot_that_ends_provisioning_is_excused() {
-    let first = || startup(template(), 1, NOON);
-    let installed = adopt(None, &first());
-    let cloud = adopt(None, &Startup { cloud_instance: true, ..first() });
-    let other = startup(machine("id", "mac-0", "web-0", "ip-0"), 9, NOON - 86_400);
-    let clone = adopt(Some(adopt(None, &other)), &first());
+fn only_the_provisioning_reboot_is_not_reported_as_an_outage() {
+    let first = || startup_facts(template_fingerprint(), 1, NOON);
+    let installed = adopt_state(None, &first());
+    let cloud = adopt_state(None, &StartupFacts { cloud_instance: true, ..first() });
+    let other = startup_facts(new_fingerprint("id", "mac-0", "web-0", "ip-0"), 9, NOON - 86_400);
+    let clone = adopt_state(Some(adopt_state(None, &other)), &first());
     let mut after_a_cycle = cloud.clone();
-    renew_nonce(&mut after_a_cycle, "nonce".to_owned(), template());
+    renew_nonce(&mut after_a_cycle, "nonce".to_owned(), template_fingerprint());
     let rebooted = |state: &State, in_boot, minutes: i64| {
-        let state = adopt(Some(state.clone()), &startup(template(), in_boot, NOON + 60 * minutes));
+        let state = adopt_state(
+            Some(state.clone()),
+            &startup_facts(template_fingerprint(), in_boot, NOON + 60 * minutes),
+        );
         State { boot_id: boot(in_boot), ..state }
     };
     for (case, state, minutes, reported) in [
@@ -206,7 +236,7 @@ fn only_the_reboot_that_ends_provisioning_is_excused() {
 }
 
 #[test]
-fn only_mac_addresses_that_outlast_a_boot_count() {
+fn fingerprint_uses_only_persistent_mac_addresses() {
     const LOCAL: &str = "52:54:00:00:00:01";
     const VENDOR: &str = "00:1b:21:00:00:01";
     let nspawn = Some("systemd-nspawn");
@@ -242,7 +272,7 @@ fn only_mac_addresses_that_outlast_a_boot_count() {
         {
             write(name, text);
         }
-        assert_eq!(mac_addresses(dir.path(), container), set(expected), "{case}");
+        assert_eq!(mac_addresses(dir.path(), container), word_set(expected), "{case}");
     }
-    assert_eq!(mac_addresses(Path::new("/nonexistent"), None), set(""));
+    assert_eq!(mac_addresses(Path::new("/nonexistent"), None), word_set(""));
 }

@@ -2,7 +2,7 @@
 //! cannot change them.
 
 use lockkeeper_core::cycle::{resume::resume, step::step};
-use support::builders::{boot, words};
+use support::builders::{boot, effect_names};
 
 use super::{
     events,
@@ -10,7 +10,7 @@ use super::{
 };
 
 /// Each entry has a situation, an event, the expected phase, and the expected effects.
-const STEPS: &[(&str, &str, &str, &[&str])] = &[
+const EXPECTED_STEPS: &[(&str, &str, &str, &[&str])] = &[
     // A cycle starts only if there is pending work and the policy allows it.
     ("steady, nothing to do", "tick", "steady", &[]),
     ("steady, plan staged", "tick", "probing", &["probe"]),
@@ -197,7 +197,7 @@ const STEPS: &[(&str, &str, &str, &[&str])] = &[
 
 /// Each entry has a situation, the boot in which the agent restarts (1 means no reboot), the
 /// expected phase, and the expected effects.
-const RESTARTS: &[(&str, u32, &str, &[&str])] = &[
+const EXPECTED_RESTARTS: &[(&str, u32, &str, &[&str])] = &[
     ("steady, nothing to do", 1, "steady", &[]),
     ("probing", 1, "probing", &["probe"]),
     ("queued", 1, "queued", &["acquire-slot"]),
@@ -247,19 +247,22 @@ const RESTARTS: &[(&str, u32, &str, &[&str])] = &[
     ("failed to reboot, healthy for 30 s", 2, "restoring", &["restore"]),
 ];
 
-fn situation(name: &str) -> Situation {
-    situations::all().into_iter().find(|row| row.name == name).unwrap_or_else(|| panic!("unknown situation: {name}"))
+fn find_situation(name: &str) -> Situation {
+    situations::all_situations()
+        .into_iter()
+        .find(|row| row.name == name)
+        .unwrap_or_else(|| panic!("unknown situation: {name}"))
 }
 
 #[test]
-fn the_steps_that_matter_most_are_these() {
-    for (name, event_name, phase, effects) in STEPS {
-        let row = situation(name);
+fn key_events_lead_to_the_expected_phase_and_effects() {
+    for (name, event_name, phase, effects) in EXPECTED_STEPS {
+        let row = find_situation(name);
         let (_, event) =
-            events::all(row.id).into_iter().find(|(name, _)| name == event_name).unwrap();
+            events::all_events(row.id).into_iter().find(|(name, _)| name == event_name).unwrap();
         let result = step(&row.state, &row.policy, row.now, event);
         assert_eq!(
-            (result.state.phase.word(), words(&result).as_slice()),
+            (result.state.phase.name(), effect_names(&result).as_slice()),
             (*phase, *effects),
             "{name} × {event_name}"
         );
@@ -267,12 +270,12 @@ fn the_steps_that_matter_most_are_these() {
 }
 
 #[test]
-fn the_restarts_that_matter_most_are_these() {
-    for (name, n, phase, effects) in RESTARTS {
-        let row = situation(name);
+fn key_restarts_lead_to_the_expected_phase_and_effects() {
+    for (name, n, phase, effects) in EXPECTED_RESTARTS {
+        let row = find_situation(name);
         let result = resume(row.state, &boot(*n), &row.policy, row.now);
         assert_eq!(
-            (result.state.phase.word(), words(&result).as_slice()),
+            (result.state.phase.name(), effect_names(&result).as_slice()),
             (*phase, *effects),
             "{name} × restart in boot {n}"
         );

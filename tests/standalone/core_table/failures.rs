@@ -3,67 +3,81 @@
 
 use std::time::Duration;
 
-use lockkeeper_api::executor::{UndoAnswer, UndoReport};
+use lockkeeper_api::executor::{RollbackReply, RollbackReport};
 use lockkeeper_core::{
     cycle::{
-        event::Outcome,
+        event::EffectOutcome,
         explain::explain,
-        reason,
+        failure_reason,
         resume::resume,
-        state::{Phase, State, Task},
+        state::{Phase, PhaseTask, State},
         step::step,
-        verdict::{Verdict, Word},
+        verdict::{Verdict, VerdictCode},
     },
-    packages::stalled::{Process, Script, ScriptWatch},
+    packages::stalled::{ScriptProcess, ScriptSample, ScriptWatch},
     time::Now,
     workloads::health::{Evidence, HealthReport},
 };
 use support::{
-    builders::{NIGHT, boot, done, job, now, plan, policy, running, staged},
-    dice::Dice,
+    builders::{NIGHT, boot, done, job, now, plan, policy, staged_state, with_running_effect},
+    rng::SeededRng,
 };
 
 const NGINX_ERROR: &str =
     "[emerg] unknown directive \"ssl_strict\" in /etc/nginx/conf.d/hardening.conf:1";
 
 /// Returns a time that is more than `verify.timeout` after the start of the current phase.
-fn late(state: &State) -> Now {
+fn after_verify_timeout(state: &State) -> Now {
     now(NIGHT, state.entered.mono.0 + 601_000)
 }
 
-fn answer(state: &State, outcome: Outcome) -> State {
-    let Task::Running { id, .. } = state.task else { panic!("no effect is running: {state:?}") };
-    step(state, &policy("web-1"), late(state), done(id, outcome)).state
+fn complete_effect(state: &State, outcome: EffectOutcome) -> State {
+    let PhaseTask::Running { id, .. } = state.task else {
+        panic!("no effect is running: {state:?}")
+    };
+    step(state, &policy("web-1"), after_verify_timeout(state), done(id, outcome)).state
 }
 
-fn failed_units(names: &[String]) -> HealthReport {
+fn report_with_failed_units(names: &[String]) -> HealthReport {
     let failing = names.iter().map(|name| format!("{name} is failed (exit-code)")).collect();
     HealthReport { failing, missing: names.to_vec(), ..HealthReport::default() }
 }
 
-fn rolling_back(report: HealthReport) -> State {
+fn rolling_back_state(report: HealthReport) -> State {
     let phase =
         Phase::Verifying { job: job(Some(plan(0).id)), healthy_since: None, failing: Vec::new() };
-    let failed = answer(&running(staged(now(NIGHT, 0)), phase), Outcome::Verified(report));
-    answer(&failed, Outcome::Halted)
+    let failed = complete_effect(
+        &with_running_effect(staged_state(now(NIGHT, 0)), phase),
+        EffectOutcome::Verified(report),
+    );
+    complete_effect(&failed, EffectOutcome::Halted)
 }
 
 /// Returns the state of a node that was unhealthy after the update and again after the rollback.
-fn fails_twice(reports: [HealthReport; 2], notes: Option<&str>, reboots: bool) -> State {
+fn fail_update_and_rollback(
+    reports: [HealthReport; 2],
+    notes: Option<&str>,
+    reboots: bool,
+) -> State {
     let [first, second] = reports;
-    let deciding =
-        answer(&rolling_back(first), Outcome::Undone { notes: notes.map(str::to_owned) });
+    let deciding = complete_effect(
+        &rolling_back_state(first),
+        EffectOutcome::RolledBack { notes: notes.map(str::to_owned) },
+    );
     let restoring = if reboots {
         let evidence = Evidence::Yes { reasons: vec!["kernel".to_owned()] };
-        let rebooting = answer(&deciding, Outcome::EvidenceRead(evidence));
+        let rebooting = complete_effect(&deciding, EffectOutcome::RebootEvidenceRead(evidence));
         resume(rebooting, &boot(2), &policy("web-1"), now(NIGHT, 0)).state
     } else {
-        answer(&deciding, Outcome::EvidenceRead(Evidence::No))
+        complete_effect(&deciding, EffectOutcome::RebootEvidenceRead(Evidence::No))
     };
-    answer(&answer(&restoring, Outcome::Restored(Vec::new())), Outcome::Verified(second))
+    complete_effect(
+        &complete_effect(&restoring, EffectOutcome::Restored(Vec::new())),
+        EffectOutcome::Verified(second),
+    )
 }
 
-fn reason_of(state: &State) -> &str {
+fn failure_reason(state: &State) -> &str {
     let (Phase::Failed { reason, .. } | Phase::Undoing { reason, .. }) = &state.phase else {
         panic!("the cycle has not failed: {:?}", state.phase);
     };
@@ -71,21 +85,22 @@ fn reason_of(state: &State) -> &str {
 }
 
 #[test]
-fn an_update_is_cleared_only_by_a_reboot_after_an_exact_rollback_and_if_nothing_points_to_it() {
-    let shop = || failed_units(&["shop.service".to_owned()]);
-    let tied = HealthReport { ties: vec!["shop 2 has /usr/bin/shop".to_owned()], ..shop() };
+fn update_is_ruled_out_only_if_an_unrelated_failure_survives_exact_rollback_and_reboot() {
+    let shop = || report_with_failed_units(&["shop.service".to_owned()]);
+    let linked_to_update =
+        HealthReport { suspect_packages: vec!["shop 2 has /usr/bin/shop".to_owned()], ..shop() };
     let mut with_hook = shop();
     with_hook.failing.push("a hook failed".to_owned());
     for (case, first, notes, reboots, cleared) in [
         ("the same after a reboot", shop(), None, true, true),
         ("no reboot", shop(), None, false, false),
-        ("the update has the program", tied, None, true, false),
+        ("the update has the program", linked_to_update, None, true, false),
         ("the rollback left a file", shop(), Some("/etc/shop.conf stays"), true, false),
         ("more failed with the update", with_hook, None, true, false),
-        ("another unit", failed_units(&["web.service".to_owned()]), None, true, false),
+        ("another unit", report_with_failed_units(&["web.service".to_owned()]), None, true, false),
     ] {
-        let state = fails_twice([first, shop()], notes, reboots);
-        let reason = reason_of(&state);
+        let state = fail_update_and_rollback([first, shop()], notes, reboots);
+        let reason = failure_reason(&state);
         assert_eq!(state.denied.is_empty(), cleared, "{case}: {reason}");
         assert_eq!(
             reason.contains("not the cause") || reason.contains("reboot"),
@@ -96,36 +111,40 @@ fn an_update_is_cleared_only_by_a_reboot_after_an_exact_rollback_and_if_nothing_
 }
 
 #[test]
-fn a_reason_stays_short_and_keeps_the_error_however_many_units_fail() {
+fn failure_reason_stays_short_and_keeps_the_error_when_many_units_fail() {
     let names: Vec<String> = (0..300).map(|number| format!("site-{number}.service")).collect();
-    let mut report = failed_units(&names);
+    let mut report = report_with_failed_units(&names);
     report.failing[0] = format!("{}: {NGINX_ERROR}", report.failing[0]);
-    let undoing = rolling_back(report.clone());
-    assert!(reason_of(&undoing).ends_with(" more; log: journalctl -u site-0.service"));
-    let not_undone =
-        answer(&undoing, Outcome::UndoFailed("a 1 is unpacked; ".repeat(500) + "log: undo.log"));
-    assert!(reason_of(&not_undone).ends_with("log: undo.log"));
-    let again = fails_twice([report.clone(), report], None, false);
-    assert!(
-        reason_of(&again).ends_with("; rolled back, and then: the same"),
-        "{}",
-        reason_of(&again)
+    let undoing = rolling_back_state(report.clone());
+    assert!(failure_reason(&undoing).ends_with(" more; log: journalctl -u site-0.service"));
+    let rollback_failed = complete_effect(
+        &undoing,
+        EffectOutcome::RollbackFailed("a 1 is unpacked; ".repeat(500) + "log: undo.log"),
     );
-    for state in [undoing, not_undone, again] {
-        for reason in [reason_of(&state), &state.denied[&plan(0).id].reason] {
+    assert!(failure_reason(&rollback_failed).ends_with("log: undo.log"));
+    let again = fail_update_and_rollback([report.clone(), report], None, false);
+    assert!(
+        failure_reason(&again).ends_with("; rolled back, and then: the same"),
+        "{}",
+        failure_reason(&again)
+    );
+    for state in [undoing, rollback_failed, again] {
+        for reason in [failure_reason(&state), &state.denied[&plan(0).id].reason] {
             assert!(reason.len() <= 500 && reason.matches(NGINX_ERROR).count() == 1, "{reason}");
         }
     }
 }
 
 #[test]
-fn any_failure_of_an_installation_is_limited() {
-    let applying =
-        running(staged(now(NIGHT, 0)), Phase::Applying { job: job(Some(plan(0).id)), orders: 1 });
+fn installation_errors_are_shortened() {
+    let applying = with_running_effect(
+        staged_state(now(NIGHT, 0)),
+        Phase::Applying { job: job(Some(plan(0).id)), attempts: 1 },
+    );
     let long = format!("first\n{} last", "ä".repeat(5000));
-    for outcome in [Outcome::ApplyFailed(long.clone()), Outcome::PackagesFailed(long)] {
-        let state = answer(&applying, outcome);
-        let reason = reason_of(&state);
+    for outcome in [EffectOutcome::ApplyFailed(long.clone()), EffectOutcome::PackagesFailed(long)] {
+        let state = complete_effect(&applying, outcome);
+        let reason = failure_reason(&state);
         assert!(
             reason.len() <= 500 && reason.starts_with("first ä") && reason.ends_with(" last"),
             "{reason}"
@@ -134,8 +153,8 @@ fn any_failure_of_an_installation_is_limited() {
 }
 
 #[test]
-fn the_quote_is_the_programs_own_error() {
-    let quote = |output: &str| reason::quote(&output.lines().collect::<Vec<_>>());
+fn quoted_output_is_the_error_of_the_failed_program() {
+    let quote = |output: &str| failure_reason::quote_error(&output.lines().collect::<Vec<_>>());
     assert_eq!(quote(include_str!("../../fixtures/apt/debian-12/nginx-journal.txt")), NGINX_ERROR);
     assert_eq!(
         quote("start\nSyntax error in line 3\na\nb\nc\nd\nd"),
@@ -145,7 +164,7 @@ fn the_quote_is_the_programs_own_error() {
 }
 
 #[test]
-fn no_text_breaks_the_limits() {
+fn random_text_never_exceeds_the_length_limits() {
     let words = [
         "; ",
         "\n",
@@ -161,46 +180,59 @@ fn no_text_breaks_the_limits() {
         "a-long-word",
     ];
     for seed in 0..300 {
-        let mut dice = Dice::new(seed);
+        let mut dice = SeededRng::new(seed);
         let mut text = || (0..dice.below(600)).map(|_| *dice.pick(&words)).collect::<String>();
         let (first, second) = (text(), text());
-        let quote = reason::quote(&first.lines().collect::<Vec<_>>());
+        let quote = failure_reason::quote_error(&first.lines().collect::<Vec<_>>());
         assert!(quote.len() <= 240 && !quote.contains(char::is_control), "seed {seed}: {quote:?}");
         let sentences: Vec<String> = first.lines().map(str::to_owned).collect();
-        assert!(reason::list(&sentences, 100).len() <= 100, "seed {seed}");
-        assert!(reason::followed_by(&first, "then", &second).len() <= 500, "seed {seed}");
-        let limited = reason::limit(&first);
-        assert!(limited.len() <= 500 && reason::limit(&limited) == limited, "seed {seed}");
+        assert!(failure_reason::join_sentences(&sentences, 100).len() <= 100, "seed {seed}");
+        assert!(failure_reason::join_reasons(&first, "then", &second).len() <= 500, "seed {seed}");
+        let limited = failure_reason::limit_length(&first);
+        assert!(
+            limited.len() <= 500 && failure_reason::limit_length(&limited) == limited,
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
-fn the_notes_of_a_rollback_are_shown_for_a_week() {
-    let undoing = rolling_back(failed_units(&["shop.service".to_owned()]));
-    let state =
-        answer(&undoing, Outcome::Undone { notes: Some("the user redis stays".to_owned()) });
+fn rollback_notes_are_shown_for_a_week() {
+    let undoing = rolling_back_state(report_with_failed_units(&["shop.service".to_owned()]));
+    let state = complete_effect(
+        &undoing,
+        EffectOutcome::RolledBack { notes: Some("the user redis stays".to_owned()) },
+    );
     let shown = |days: i64| {
         let also = explain(&state, &policy("web-1"), now(NIGHT + days * 86_400, 0)).also;
-        also.iter().any(|note| note.is(Word::RollbackNotes) && note.text == "the user redis stays")
+        also.iter().any(|note| {
+            note.has_code(VerdictCode::RollbackNotes) && note.text == "the user redis stays"
+        })
     };
     assert_eq!([shown(0), shown(6), shown(7)], [true, true, false]);
 }
 
 #[test]
-fn old_and_new_programs_read_each_others_answers_to_undo() {
-    let new =
-        UndoAnswer { report: UndoReport::Undone, notes: vec!["a stays".to_owned()], log: None };
+fn rollback_response_is_compatible_between_old_and_new_versions() {
+    let new = RollbackReply {
+        report: RollbackReport::Undone,
+        notes: vec!["a stays".to_owned()],
+        log: None,
+    };
     let for_old_agent = serde_json::to_string(&new).unwrap();
-    assert_eq!(serde_json::from_str::<UndoReport>(&for_old_agent).unwrap(), UndoReport::Undone);
-    let from_old_executor: UndoAnswer = serde_json::from_str(r#"{"outcome":"undone"}"#).unwrap();
-    assert_eq!(from_old_executor, UndoAnswer { notes: Vec::new(), ..new });
+    assert_eq!(
+        serde_json::from_str::<RollbackReport>(&for_old_agent).unwrap(),
+        RollbackReport::Undone
+    );
+    let from_old_executor: RollbackReply = serde_json::from_str(r#"{"outcome":"undone"}"#).unwrap();
+    assert_eq!(from_old_executor, RollbackReply { notes: Vec::new(), ..new });
 }
 
 /// Samples a package's maintainer script once a minute, applying `change` before each sample.
 /// Returns the minute of the first verdict, and that verdict.
-fn first_verdict(change: fn(&mut Script, u32)) -> Option<(u32, Verdict)> {
-    let process = |pid, program: &str| Process { pid, program: program.to_owned() };
-    let mut script = Script {
+fn first_stall_verdict(change: fn(&mut ScriptSample, u32)) -> Option<(u32, Verdict)> {
+    let process = |pid, program: &str| ScriptProcess { pid, program: program.to_owned() };
+    let mut script = ScriptSample {
         package: "db".to_owned(),
         name: "postinst".to_owned(),
         processes: vec![
@@ -216,35 +248,36 @@ fn first_verdict(change: fn(&mut Script, u32)) -> Option<(u32, Verdict)> {
     (0..120).find_map(|minute| {
         change(&mut script, minute);
         let at = now(NIGHT, u64::from(minute) * 60_000);
-        watch = Some(ScriptWatch::after(watch.take(), script.clone(), at));
+        watch = Some(ScriptWatch::with_sample(watch.take(), script.clone(), at));
         Some((minute, watch.as_ref()?.verdict(Duration::from_secs(600), at)?))
     })
 }
 
 #[test]
-fn an_idle_script_is_reported_after_the_limit_and_a_busy_one_much_later() {
-    let (minute, idle) = first_verdict(|_, _| ()).unwrap();
+fn idle_script_is_reported_at_the_timeout_and_a_busy_script_much_later() {
+    let (minute, idle) = first_stall_verdict(|_, _| ()).unwrap();
     let start =
         "the postinst script of db has made no progress for over 10 min, in process 42 (sleep)";
     assert!(
         minute == 10 && idle.text.starts_with(start) && idle.text.contains("`kill 40 41 42`"),
         "{idle:?}"
     );
-    let (minute, polling) = first_verdict(|script, _| {
+    let (minute, polling) = first_stall_verdict(|script, _| {
         script.cpu_millis += 600;
         script.processes[2].pid += 1;
     })
     .unwrap();
     assert!(minute == 10 && polling.text.contains("`kill 40 41`"), "{polling:?}");
-    let busy: [fn(&mut Script, u32); 3] = [
+    let busy: [fn(&mut ScriptSample, u32); 3] = [
         |script, _| script.cpu_millis += 30_000,
         |script, _| script.disk_bytes += 1 << 19,
         |script, _| script.log_bytes += 1,
     ];
     for change in busy {
-        let (minute, verdict) = first_verdict(change).unwrap();
+        let (minute, verdict) = first_stall_verdict(change).unwrap();
         assert!(minute == 60 && verdict.text.contains("still busy"), "{minute}: {verdict:?}");
     }
-    let one_after_another = first_verdict(|script, minute| script.processes[0].pid = minute / 9);
+    let one_after_another =
+        first_stall_verdict(|script, minute| script.processes[0].pid = minute / 9);
     assert_eq!(one_after_another, None);
 }

@@ -5,17 +5,17 @@ use std::{fmt::Write, fs, path::PathBuf};
 
 use lockkeeper_core::cycle::{
     resume::resume,
-    state::{Phase, State, SupplyTask, Task},
+    state::{Phase, PhaseTask, PreparationTask, State},
     step::{Step, step},
 };
-use support::builders::{boot, is_supply};
+use support::builders::{boot, is_preparation};
 
 use super::{
     events,
     situations::{self, Situation},
 };
 
-const HEAD: &str = "\
+const TABLE_HEADER: &str = "\
 # What each event leads to in each situation (see tests/standalone/core_table; BLESS=1 writes this file).
 # situation
 #     events with one result
@@ -23,10 +23,10 @@ const HEAD: &str = "\
 ";
 
 #[test]
-fn the_table_is_as_recorded() {
+fn table_matches_the_golden_file() {
     let path =
         PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/standalone/core_table/table.txt");
-    let table = table();
+    let table = render_table();
     if std::env::var_os("BLESS").is_some() {
         fs::write(&path, &table).unwrap();
     }
@@ -36,21 +36,25 @@ fn the_table_is_as_recorded() {
     {
         panic!("line {}: expected {was:?}, got {is:?}; set BLESS=1 to regenerate table.txt", n + 1);
     }
-    assert_eq!(recorded.lines().count(), table.lines().count(), "set BLESS=1 to regenerate table.txt");
+    assert_eq!(
+        recorded.lines().count(),
+        table.lines().count(),
+        "set BLESS=1 to regenerate table.txt"
+    );
 }
 
-fn table() -> String {
-    let mut text = HEAD.to_owned();
-    for row in situations::all() {
+fn render_table() -> String {
+    let mut text = TABLE_HEADER.to_owned();
+    for row in situations::all_situations() {
         write!(text, "\n{}\n", row.name).unwrap();
-        let results = events::all(row.id).into_iter().map(|(name, event)| {
-            (name, result(&row, &step(&row.state, &row.policy, row.now, event)))
+        let results = events::all_events(row.id).into_iter().map(|(name, event)| {
+            (name, describe_result(&row, &step(&row.state, &row.policy, row.now, event)))
         });
         let restarts = [("restart", boot(1)), ("reboot", boot(2))].map(|(name, boot)| {
-            (name, result(&row, &resume(row.state.clone(), &boot, &row.policy, row.now)))
+            (name, describe_result(&row, &resume(row.state.clone(), &boot, &row.policy, row.now)))
         });
-        for (names, result) in grouped(results.chain(restarts)) {
-            for line in wrapped(&names) {
+        for (names, result) in group_by_result(results.chain(restarts)) {
+            for line in wrap_names(&names) {
                 writeln!(text, "    {line}").unwrap();
             }
             writeln!(text, "        => {result}").unwrap();
@@ -60,7 +64,9 @@ fn table() -> String {
 }
 
 /// Groups event names by their result, in the order in which the results first occur.
-fn grouped(rows: impl Iterator<Item = (&'static str, String)>) -> Vec<(Vec<&'static str>, String)> {
+fn group_by_result(
+    rows: impl Iterator<Item = (&'static str, String)>,
+) -> Vec<(Vec<&'static str>, String)> {
     let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
     for (name, result) in rows {
         match groups.iter_mut().find(|(_, known)| *known == result) {
@@ -71,7 +77,7 @@ fn grouped(rows: impl Iterator<Item = (&'static str, String)>) -> Vec<(Vec<&'sta
     groups
 }
 
-fn wrapped(names: &[&str]) -> Vec<String> {
+fn wrap_names(names: &[&str]) -> Vec<String> {
     let mut lines = vec![String::new()];
     for name in names {
         let line = lines.last_mut().unwrap();
@@ -87,15 +93,15 @@ fn wrapped(names: &[&str]) -> Vec<String> {
     lines
 }
 
-fn result(row: &Situation, step: &Step) -> String {
+fn describe_result(row: &Situation, step: &Step) -> String {
     let orders = step.effects.iter().map(|(id, effect)| {
-        let side = if is_supply(effect) { "" } else { "*" };
-        format!("orders {}{side} {}", effect.word(), id.0)
+        let cycle_marker = if is_preparation(effect) { "" } else { "*" };
+        format!("orders {}{cycle_marker} {}", effect.name(), id.0)
     });
-    let mut parts = vec![phase(&step.state.phase)];
+    let mut parts = vec![describe_phase(&step.state.phase)];
     parts.extend(orders);
-    parts.push(task(row, &step.state));
-    parts.extend(changes(row, &step.state));
+    parts.push(describe_task(row, &step.state));
+    parts.extend(describe_changes(row, &step.state));
     if let Some(reason) = &step.ignored {
         let reason = if reason.contains(" does not answer ") { "does not answer" } else { reason };
         parts.push(format!("ignored: {reason}"));
@@ -104,14 +110,14 @@ fn result(row: &Situation, step: &Step) -> String {
     parts.join("; ")
 }
 
-fn phase(phase: &Phase) -> String {
-    let word = phase.word();
+fn describe_phase(phase: &Phase) -> String {
+    let word = phase.name();
     match phase {
-        Phase::Applying { job, orders } if job.at_boot => {
+        Phase::Applying { job, attempts: orders } if job.at_boot => {
             format!("{word} (at boot, {orders} ordered)")
         }
-        Phase::Applying { orders, .. } => format!("{word} ({orders} ordered)"),
-        Phase::Undoing { orders, halted, .. } => {
+        Phase::Applying { attempts: orders, .. } => format!("{word} ({orders} ordered)"),
+        Phase::Undoing { attempts: orders, halted, .. } => {
             let halted = if *halted { "halted" } else { "not halted" };
             format!("{word} ({orders} ordered, {halted})")
         }
@@ -133,12 +139,12 @@ fn phase(phase: &Phase) -> String {
     }
 }
 
-fn task(row: &Situation, state: &State) -> String {
+fn describe_task(row: &Situation, state: &State) -> String {
     match &state.task {
-        Task::Due => String::new(),
-        Task::Running { id, tries: 0, .. } => format!("awaits {}", id.0),
-        Task::Running { id, tries, .. } => format!("awaits {} (failed {tries})", id.0),
-        Task::Later { at, tries, error, .. } => {
+        PhaseTask::Due => String::new(),
+        PhaseTask::Running { id, tries: 0, .. } => format!("awaits {}", id.0),
+        PhaseTask::Running { id, tries, .. } => format!("awaits {} (failed {tries})", id.0),
+        PhaseTask::Later { at, tries, error, .. } => {
             let secs = at.since(row.now.mono).as_secs_f64();
             let error = if error.contains(" does not answer ") { "not an answer" } else { error };
             let error = if error.is_empty() { String::new() } else { format!(": {error}") };
@@ -149,26 +155,33 @@ fn task(row: &Situation, state: &State) -> String {
 }
 
 /// Describes the state changes of a step, other than those to the phase and its task.
-fn changes(row: &Situation, after: &State) -> Vec<String> {
+fn describe_changes(row: &Situation, after: &State) -> Vec<String> {
     let before = &row.state;
-    let yes = |option: bool| if option { "some" } else { "none" };
+    let some_or_none = |option: bool| if option { "some" } else { "none" };
     let mut parts = Vec::new();
     let mut note = |changed: bool, text: String| {
         if changed {
             parts.push(text);
         }
     };
-    let supply = match &after.supply.task {
-        SupplyTask::Idle => "idle".to_owned(),
-        SupplyTask::Checking { id } => format!("checking {}", id.0),
-        SupplyTask::Staging { id, .. } => format!("staging {}", id.0),
+    let supply = match &after.preparation.task {
+        PreparationTask::Idle => "idle".to_owned(),
+        PreparationTask::Checking { id } => format!("checking {}", id.0),
+        PreparationTask::Staging { id, .. } => format!("staging {}", id.0),
     };
-    note(before.supply.task != after.supply.task, format!("supply {supply}"));
-    let next = after.supply.next_check.since(row.now.mono).as_secs();
-    note(before.supply.next_check != after.supply.next_check, format!("next check in {next} s"));
-    note(!before.supply.requested && after.supply.requested, "check requested".to_owned());
-    let problem = after.supply.problem.as_ref().map_or("none", |problem| problem.code.as_str());
-    note(before.supply.problem != after.supply.problem, format!("problem: {problem}"));
+    note(before.preparation.task != after.preparation.task, format!("supply {supply}"));
+    let next = after.preparation.next_check.since(row.now.mono).as_secs();
+    note(
+        before.preparation.next_check != after.preparation.next_check,
+        format!("next check in {next} s"),
+    );
+    note(
+        !before.preparation.requested && after.preparation.requested,
+        "check requested".to_owned(),
+    );
+    let problem =
+        after.preparation.problem.as_ref().map_or("none", |problem| problem.code.as_str());
+    note(before.preparation.problem != after.preparation.problem, format!("problem: {problem}"));
     let packages = after.staged.as_ref().map_or(0, |staged| staged.plan.packages.len());
     note(before.staged != after.staged, format!("staged: {packages} package(s)"));
     let needed = format!("{:?}", after.reboot_needed);
@@ -176,7 +189,10 @@ fn changes(row: &Situation, after: &State) -> Vec<String> {
     note(before.reboot_needed != after.reboot_needed, format!("reboot needed: {needed}"));
     let rebooted = after.rebooted_for.join(", ");
     note(before.rebooted_for != after.rebooted_for, format!("rebooted for: [{rebooted}]"));
-    note(before.request != after.request, format!("request: {}", yes(after.request.is_some())));
+    note(
+        before.request != after.request,
+        format!("request: {}", some_or_none(after.request.is_some())),
+    );
     let rollback = after.rollback.as_ref();
     let rollback = rollback
         .map_or("none", |request| if request.is_pending() { "requested" } else { "refused" });

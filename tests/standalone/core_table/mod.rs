@@ -12,19 +12,19 @@
     reason = "test helpers may panic, print, always return a value and have many flags"
 )]
 
-mod by_hand;
 mod clones;
-mod complete;
+mod coverage;
 mod doctor;
 mod events;
 mod expected;
 mod failures;
 mod fleet;
 mod golden;
-mod patience;
-mod promises;
+mod invariants;
+mod manual;
 mod reboots;
-mod repeats;
+mod retries;
 mod rollback;
 mod situations;
+mod startup_wait;
 mod verdicts;

@@ -5,69 +5,74 @@ use lockkeeper_core::{
     cycle::{
         blocker::Blocker,
         effect::EffectId,
-        event::{Again, Event, Outcome},
+        event::{EffectOutcome, Event, RecheckHint},
         explain::explain,
         gate,
         policy::Policy,
         resume::resume,
-        state::{Cause, Job, Phase, State, SupplyTask, Task},
+        state::{FailureCause, Job, Phase, PhaseTask, PreparationTask, State},
         step::step,
     },
-    packages::unfinished::{BrokenPackages, Unfinished},
+    packages::unfinished::{BrokenPackages, UnfinishedPackages},
     workloads::health::Evidence,
 };
 use support::builders::{
-    CHOICE, NIGHT, boot, done, job, now, plan, policy, quiet, running, staged, words,
+    NIGHT, SELECTION_RULES_ID, boot, done, effect_names, idle_state, job, now, plan, policy,
+    staged_state, with_running_effect,
 };
 
-fn probed(blockers: Vec<Blocker>) -> Outcome {
-    Outcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
+fn probed(blockers: Vec<Blocker>) -> EffectOutcome {
+    EffectOutcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
 }
 
 /// Completes a probe that found the package state `packages`. Returns the resulting phase name and
 /// verdict code.
-fn looked(state: &State, job: Job, seen: &Unfinished) -> (String, String) {
-    let probing = running(state.clone(), Phase::Probing { job });
-    let outcome = probed(seen.blockers(BrokenPackages::Block).to_vec());
+fn probe_with_packages(state: &State, job: Job, packages: &UnfinishedPackages) -> (String, String) {
+    let probing = with_running_effect(state.clone(), Phase::Probing { job });
+    let outcome = probed(packages.blockers(BrokenPackages::Block).to_vec());
     let after = step(&probing, &policy("web-1"), now(NIGHT, 1000), done(EffectId(7), outcome));
     let verdict = explain(&after.state, &policy("web-1"), now(NIGHT, 1000)).verdict;
-    (after.state.phase.word().to_owned(), verdict.code)
+    (after.state.phase.name().to_owned(), verdict.code)
 }
 
 #[test]
-fn nothing_disturbs_whoever_installs_packages_and_no_reboot_comes_before_they_are_whole() {
-    let mut pending = staged(now(NIGHT, 0));
+fn running_package_manager_blocks_cycles_and_broken_packages_block_reboots() {
+    let mut pending = staged_state(now(NIGHT, 0));
     pending.reboot_needed = Evidence::Yes { reasons: vec!["libc6".to_owned()] };
-    let at_work = Unfinished { at_work: Some("dpkg (pid 8)".into()), ..Unfinished::default() };
-    let broken = Unfinished { broken: vec!["kernel".into()], ..Unfinished::default() };
-    let changed = Unfinished { changed: Some(7), ..Unfinished::default() };
+    let busy = UnfinishedPackages {
+        lock_holder: Some("dpkg (pid 8)".into()),
+        ..UnfinishedPackages::default()
+    };
+    let broken =
+        UnfinishedPackages { broken: vec!["kernel".into()], ..UnfinishedPackages::default() };
+    let changed = UnfinishedPackages { changed: Some(7), ..UnfinishedPackages::default() };
     let plan = || job(Some(plan(0).id));
-    let asked = || Job { always_reboot: true, now: true, ..job(None) };
+    let admin_reboot = || Job { always_reboot: true, immediate: true, ..job(None) };
     let waits = |code: &str| ("steady".to_owned(), code.to_owned());
-    let goes = ("queued".to_owned(), "queued".to_owned());
-    for (name, job, seen, expected) in [
-        ("an update", plan(), &at_work, waits("packages-at-work")),
-        ("a reboot", job(None), &at_work, waits("packages-at-work")),
-        ("a reboot asked for", asked(), &at_work, waits("packages-at-work")),
+    let proceeds = ("queued".to_owned(), "queued".to_owned());
+    for (name, job, packages, expected) in [
+        ("an update", plan(), &busy, waits("packages-at-work")),
+        ("a reboot", job(None), &busy, waits("packages-at-work")),
+        ("a reboot asked for", admin_reboot(), &busy, waits("packages-at-work")),
         // An update finishes the half-installed packages before it installs its own.
-        ("an update", plan(), &broken, goes.clone()),
+        ("an update", plan(), &broken, proceeds.clone()),
         ("an update at boot", Job { at_boot: true, ..plan() }, &broken, waits("packages-broken")),
         ("a reboot", job(None), &broken, waits("packages-broken")),
-        ("a reboot asked for", asked(), &broken, waits("packages-broken")),
-        ("an update", plan(), &changed, goes.clone()),
+        ("a reboot asked for", admin_reboot(), &broken, waits("packages-broken")),
+        ("an update", plan(), &changed, proceeds.clone()),
         ("a reboot", job(None), &changed, waits("packages-changed")),
-        ("a reboot asked for", asked(), &changed, goes),
+        ("a reboot asked for", admin_reboot(), &changed, proceeds),
     ] {
-        assert_eq!(looked(&pending, job, seen), expected, "{name}: {seen:?}");
+        assert_eq!(probe_with_packages(&pending, job, packages), expected, "{name}: {packages:?}");
     }
 }
 
 /// Simulates a reboot without an update, from boot `n` to boot `n + 1`, and returns the steady
 /// state afterwards.
-fn reboots_for(mut state: State, n: u32, reasons: &[&str], mono: u64) -> State {
+fn simulate_reboot(mut state: State, n: u32, reasons: &[&str], mono: u64) -> State {
     let reasons = reasons.iter().map(ToString::to_string).collect();
     let (job, requests) = (job(None), 1);
-    state = running(state, Phase::Rebooting { job, boot: boot(n), reasons, requests });
+    state = with_running_effect(state, Phase::Rebooting { job, boot: boot(n), reasons, requests });
     state.boot_id = boot(n);
     let after = resume(state, &boot(n + 1), &policy("web-1"), now(NIGHT, mono)).state;
     State { phase: Phase::Steady, ..after }
@@ -75,30 +80,37 @@ fn reboots_for(mut state: State, n: u32, reasons: &[&str], mono: u64) -> State {
 
 /// Completes an update check that finds no updates but has `reasons` for a reboot. Returns whether
 /// a reboot cycle starts.
-fn another(state: &mut State, reasons: &[&str], mono: u64) -> bool {
+fn check_triggers_reboot(state: &mut State, reasons: &[&str], mono: u64) -> bool {
     let reasons = reasons.iter().map(ToString::to_string).collect();
-    state.supply.task = SupplyTask::Checking { id: EffectId(7) };
-    let checked = Outcome::Checked {
+    state.preparation.task = PreparationTask::Checking { id: EffectId(7) };
+    let checked = EffectOutcome::Checked {
         plan: None,
         kept_back: Vec::new(),
         reboot: Evidence::Yes { reasons },
-        choice: CHOICE.to_owned(),
-        again: Again::default(),
+        choice: SELECTION_RULES_ID.to_owned(),
+        again: RecheckHint::default(),
     };
     let after = step(state, &policy("web-1"), now(NIGHT, mono), done(EffectId(7), checked)).state;
-    *state = State { phase: Phase::Steady, task: Task::Due, ..after.clone() };
-    after.phase.word() == "probing"
+    *state = State { phase: Phase::Steady, task: PhaseTask::Due, ..after.clone() };
+    after.phase.name() == "probing"
 }
 
 #[test]
-fn a_unit_that_finds_another_reason_at_each_boot_reboots_the_machine_three_times_at_most() {
+fn new_reboot_reason_after_every_boot_causes_at_most_three_reboots() {
     const HOUR: u64 = 3_600_000;
-    let mut state = quiet(now(NIGHT, 0));
-    assert!(another(&mut state, &["driver-0"], 1000));
+    let mut state = idle_state(now(NIGHT, 0));
+    assert!(check_triggers_reboot(&mut state, &["driver-0"], 1000));
     for n in 1..=3 {
-        state = reboots_for(state, n, &["driver"], 1000);
-        assert!(!another(&mut state, &[&format!("driver-{n}")], 2000), "{n}: must not reboot again immediately");
-        assert_eq!(another(&mut state, &[&format!("driver-{n}")], 1000 + HOUR), n < 3, "{n}");
+        state = simulate_reboot(state, n, &["driver"], 1000);
+        assert!(
+            !check_triggers_reboot(&mut state, &[&format!("driver-{n}")], 2000),
+            "{n}: must not reboot again immediately"
+        );
+        assert_eq!(
+            check_triggers_reboot(&mut state, &[&format!("driver-{n}")], 1000 + HOUR),
+            n < 3,
+            "{n}"
+        );
     }
     let why = explain(&state, &policy("web-1"), now(NIGHT, 2 * HOUR)).verdict;
     assert_eq!(why.code, "reboot-limit", "{}", why.text);
@@ -113,77 +125,79 @@ fn a_unit_that_finds_another_reason_at_each_boot_reboots_the_machine_three_times
 }
 
 #[test]
-fn a_part_of_the_reasons_is_no_reason_for_another_reboot_until_it_comes_anew() {
+fn remaining_reason_causes_no_reboot_but_a_returning_reason_does() {
     let day = 24 * 3_600_000;
-    let mut state = reboots_for(quiet(now(NIGHT, 0)), 1, &["libc6", "driver"], 1000);
-    assert!(!another(&mut state, &["driver"], day));
-    state.supply.last_ok = Some(now(NIGHT, day).wall);
+    let mut state = simulate_reboot(idle_state(now(NIGHT, 0)), 1, &["libc6", "driver"], 1000);
+    assert!(!check_triggers_reboot(&mut state, &["driver"], day));
+    state.preparation.last_ok = Some(now(NIGHT, day).wall);
     assert_eq!(
         explain(&state, &policy("web-1"), now(NIGHT, day)).verdict.text,
         "nothing to install"
     );
     // The reboot cleared the libc6 reason, so its return counts as a new reason.
-    assert!(another(&mut state, &["driver", "libc6"], 2 * day));
+    assert!(check_triggers_reboot(&mut state, &["driver", "libc6"], 2 * day));
 }
 
 #[test]
-fn an_update_in_between_may_have_its_reboot_at_once_and_so_may_its_undoing() {
-    let rebooted = reboots_for(quiet(now(NIGHT, 0)), 1, &["libc6"], 1000);
+fn reboot_after_an_update_or_rollback_is_not_rate_limited() {
+    let rebooted = simulate_reboot(idle_state(now(NIGHT, 0)), 1, &["libc6"], 1000);
     for (phase, outcome) in [
-        (Phase::Applying { job: job(Some(plan(0).id)), orders: 1 }, Outcome::Applied),
+        (Phase::Applying { job: job(Some(plan(0).id)), attempts: 1 }, EffectOutcome::Applied),
         (
             Phase::Undoing {
                 job: job(Some(plan(0).id)),
-                cause: Cause::Health,
+                cause: FailureCause::Health,
                 reason: String::new(),
                 halted: true,
-                orders: 1,
+                attempts: 1,
             },
-            Outcome::Undone { notes: None },
+            EffectOutcome::RolledBack { notes: None },
         ),
     ] {
-        let changed = running(rebooted.clone(), phase);
+        let changed = with_running_effect(rebooted.clone(), phase);
         let event = done(EffectId(7), outcome);
         let deciding = step(&changed, &policy("web-1"), now(NIGHT, 2000), event).state;
         let id = EffectId(deciding.next_effect - 1);
         let needed = Evidence::Yes { reasons: vec!["kernel".to_owned()] };
-        let event = done(id, Outcome::EvidenceRead(needed));
+        let event = done(id, EffectOutcome::RebootEvidenceRead(needed));
         let after = step(&deciding, &policy("web-1"), now(NIGHT, 3000), event).state;
-        assert_eq!(after.phase.word(), "rebooting");
+        assert_eq!(after.phase.name(), "rebooting");
     }
 }
 
 #[test]
-fn what_others_have_left_half_installed_is_finished_once_and_then_waits_for_them() {
+fn half_installed_packages_get_one_repair_attempt() {
     let broken = |names: &[&str]| {
         let broken = names.iter().map(ToString::to_string).collect();
-        Event::Packages(Unfinished { broken, ..Unfinished::default() })
+        Event::Packages(UnfinishedPackages { broken, ..UnfinishedPackages::default() })
     };
     let at = now(NIGHT, 1000);
     let policy = policy("web-1");
-    let seen = step(&quiet(at), &policy, at, broken(&["lab-a 2 is unpacked"])).state;
-    assert_eq!(seen.phase.word(), "probing");
-    let recording = running(seen.clone(), Phase::Recording { job: job(None) });
-    let deciding = step(&recording, &policy, at, done(EffectId(7), Outcome::Recorded));
-    assert_eq!(words(&deciding), ["repair"]);
+    let seen = step(&idle_state(at), &policy, at, broken(&["lab-a 2 is unpacked"])).state;
+    assert_eq!(seen.phase.name(), "probing");
+    let recording = with_running_effect(seen.clone(), Phase::Recording { job: job(None) });
+    let deciding = step(&recording, &policy, at, done(EffectId(7), EffectOutcome::Recorded));
+    assert_eq!(effect_names(&deciding), ["repair"]);
     let id = EffectId(deciding.state.next_effect - 1);
-    let event = done(id, Outcome::EvidenceRead(Evidence::No));
+    let event = done(id, EffectOutcome::RebootEvidenceRead(Evidence::No));
     let after = step(&deciding.state, &policy, at, event).state;
-    assert_eq!(after.phase.word(), "restoring");
-    let rests = State { phase: Phase::Steady, task: Task::Due, ..after };
-    let again = step(&rests, &policy, at, broken(&["lab-a 2 is unpacked"])).state;
-    assert_eq!(again.phase.word(), "steady");
+    assert_eq!(after.phase.name(), "restoring");
+    let steady = State { phase: Phase::Steady, task: PhaseTask::Due, ..after };
+    let again = step(&steady, &policy, at, broken(&["lab-a 2 is unpacked"])).state;
+    assert_eq!(again.phase.name(), "steady");
     assert_eq!(explain(&again, &policy, at).verdict.code, "packages-broken");
     let other = step(&again, &policy, at, broken(&["lab-b 1 is half-configured"])).state;
-    assert_eq!(other.phase.word(), "probing");
+    assert_eq!(other.phase.name(), "probing");
     // An installation at boot must wait for the repair. A normal update repairs the packages
     // itself.
-    let mut staged = State { staged: staged(at).staged, ..seen };
-    assert!(gate::wanted(&staged, &policy).unwrap().plan.is_some());
+    let mut staged = State { staged: staged_state(at).staged, ..seen };
+    assert!(gate::pending_job(&staged, &policy).unwrap().plan.is_some());
     assert_eq!(
-        gate::wanted(&staged, &Policy { at_boot: true, ..policy.clone() }).unwrap().plan,
+        gate::pending_job(&staged, &Policy { at_boot: true, ..policy.clone() }).unwrap().plan,
         None
     );
-    staged.repairs.made();
-    assert!(gate::wanted(&staged, &Policy { at_boot: true, ..policy }).unwrap().plan.is_some());
+    staged.repairs.record_attempt();
+    assert!(
+        gate::pending_job(&staged, &Policy { at_boot: true, ..policy }).unwrap().plan.is_some()
+    );
 }

@@ -4,23 +4,24 @@ use std::time::Duration;
 
 use lockkeeper_core::{
     cycle::{
-        blocker::{Blocker, Kind},
+        blocker::{Blocker, BlockerKind},
         effect::Effect,
-        event::{Ask, Event, Outcome},
+        event::{AdminRequest, EffectOutcome, Event},
         explain::explain,
         gate,
-        invariants::step_keeps_promises,
+        invariants::check_step_invariants,
         policy::Policy,
         resume::resume,
         rollback::RollbackRequest,
-        state::{Ended, Phase, State, Task},
+        state::{CycleOutcome, Phase, PhaseTask, State},
         step::{Step, step},
     },
     time::Now,
     workloads::health::{Evidence, HealthReport},
 };
 use support::builders::{
-    NOON, answers, boot, done, now, plan, policy, quiet, rollback_request, staged, wall, words,
+    NOON, boot, completes_running_effect, done, effect_names, idle_state, now, plan, policy,
+    rollback_request, staged_state, wall,
 };
 
 fn noon() -> Now {
@@ -32,139 +33,152 @@ fn quick_policy() -> Policy {
 }
 
 /// Handles `event` outside the maintenance window, and asserts the invariants.
-fn take(state: &State, event: Event) -> Step {
-    let (policy, answered) = (quick_policy(), answers(state, &event));
+fn handle_event(state: &State, event: Event) -> Step {
+    let (policy, answered) = (quick_policy(), completes_running_effect(state, &event));
     let result = step(state, &policy, noon(), event);
-    assert_eq!(step_keeps_promises(state, &result, &policy, noon(), answered), Ok(()));
+    assert_eq!(check_step_invariants(state, &result, &policy, noon(), answered), Ok(()));
     result
 }
 
-fn answer(state: &State, outcome: Outcome) -> Step {
-    let Task::Running { id, .. } = state.task else { panic!("no effect is running: {state:?}") };
-    take(state, done(id, outcome))
+fn complete_effect(state: &State, outcome: EffectOutcome) -> Step {
+    let PhaseTask::Running { id, .. } = state.task else {
+        panic!("no effect is running: {state:?}")
+    };
+    handle_event(state, done(id, outcome))
 }
 
-fn probed(blockers: Vec<Blocker>) -> Outcome {
-    Outcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
+fn probed(blockers: Vec<Blocker>) -> EffectOutcome {
+    EffectOutcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
 }
 
-fn blocker(kind: Kind, reason: &str) -> Blocker {
+fn blocker(kind: BlockerKind, reason: &str) -> Blocker {
     Blocker::new(kind, Evidence::Yes { reasons: vec![reason.to_owned()] })
 }
 
-fn request(now: bool) -> Event {
+fn rollback_event(now: bool) -> Event {
     Event::RollBack(rollback_request(plan(2).id, now))
 }
 
-fn successes() -> [Outcome; 12] {
+fn successful_outcomes() -> [EffectOutcome; 12] {
     [
         probed(Vec::new()),
-        Outcome::SlotGranted,
+        EffectOutcome::SlotGranted,
         probed(Vec::new()),
-        Outcome::Drained,
-        Outcome::Recorded,
-        Outcome::Undone { notes: None },
-        Outcome::EvidenceRead(Evidence::No),
-        Outcome::Restored(Vec::new()),
-        Outcome::Verified(HealthReport::default()),
-        Outcome::Confirmed,
-        Outcome::Undrained,
-        Outcome::Released,
+        EffectOutcome::Drained,
+        EffectOutcome::Recorded,
+        EffectOutcome::RolledBack { notes: None },
+        EffectOutcome::RebootEvidenceRead(Evidence::No),
+        EffectOutcome::Restored(Vec::new()),
+        EffectOutcome::Verified(HealthReport::default()),
+        EffectOutcome::Confirmed,
+        EffectOutcome::Undrained,
+        EffectOutcome::Released,
     ]
 }
 
 /// Runs the cycle of a requested rollback up to `phase`, on a machine that has staged another
 /// update.
-pub fn reach(phase: &str) -> State {
-    let mut outcomes = successes().into_iter();
-    let mut state = take(&staged(noon()), request(true)).state;
-    while state.phase.word() != phase {
-        state = answer(&state, outcomes.next().unwrap()).state;
+pub fn advance_to_phase(phase: &str) -> State {
+    let mut outcomes = successful_outcomes().into_iter();
+    let mut state = handle_event(&staged_state(noon()), rollback_event(true)).state;
+    while state.phase.name() != phase {
+        state = complete_effect(&state, outcomes.next().unwrap()).state;
     }
     state
 }
 
-fn sentences(state: &State) -> String {
+fn explanation_text(state: &State) -> String {
     let explanation = explain(state, &quick_policy(), noon());
     let all = explanation.also.iter().chain([&explanation.verdict]);
     all.map(|verdict| format!("{}: {}", verdict.code, verdict.text)).collect::<Vec<_>>().join("\n")
 }
 
 #[test]
-fn a_rollback_takes_the_ordinary_cycle_halts_nobody_and_is_followed_by_a_check() {
-    let mut last = take(&staged(noon()), request(true));
-    let mut effects = words(&last);
-    for outcome in successes() {
-        last = answer(&last.state, outcome);
-        effects.extend(words(&last));
+fn rollback_runs_a_normal_cycle_without_a_halt_and_is_followed_by_a_check() {
+    let mut last = handle_event(&staged_state(noon()), rollback_event(true));
+    let mut effects = effect_names(&last);
+    for outcome in successful_outcomes() {
+        last = complete_effect(&last.state, outcome);
+        effects.extend(effect_names(&last));
     }
-    effects.extend(words(&take(&last.state, Event::Tick)));
+    effects.extend(effect_names(&handle_event(&last.state, Event::Tick)));
     assert_eq!(
         effects.join(" "),
         "probe acquire-slot preflight drain record undo read-evidence restore verify confirm undrain release check"
     );
     let State { staged, rollback, last, .. } = last.state;
-    assert_eq!((staged, rollback, last.unwrap().ended), (None, None, Ended::RolledBack));
+    assert_eq!((staged, rollback, last.unwrap().ended), (None, None, CycleOutcome::RolledBack));
 }
 
 #[test]
-fn a_rollback_waits_for_the_window_unless_it_would_expire_first() {
-    let waiting = take(&staged(noon()), request(false)).state;
-    assert!(sentences(&waiting).contains("a rollback was asked for, and waits"));
+fn rollback_waits_for_the_window_and_is_refused_if_it_would_expire_first() {
+    let waiting = handle_event(&staged_state(noon()), rollback_event(false)).state;
+    assert!(explanation_text(&waiting).contains("a rollback was asked for, and waits"));
     assert!(
-        take(&waiting, Event::Ask(Ask::Apply)).ignored.unwrap().contains("a rollback is requested")
+        handle_event(&waiting, Event::Admin(AdminRequest::Apply))
+            .ignored
+            .unwrap()
+            .contains("a rollback is requested")
     );
-    assert_eq!(take(&waiting, Event::Ask(Ask::Cancel)).state.rollback, None);
+    assert_eq!(handle_event(&waiting, Event::Admin(AdminRequest::Cancel)).state.rollback, None);
 
     let expiring =
         RollbackRequest { until: wall(NOON + 60), ..rollback_request(plan(2).id, false) };
-    let refused = take(&quiet(noon()), Event::RollBack(expiring));
+    let refused = handle_event(&idle_state(noon()), Event::RollBack(expiring));
     assert!(refused.ignored.unwrap().contains("add --now"));
-    let off = Policy { act: false, ..quick_policy() };
+    let off = Policy { may_act: false, ..quick_policy() };
     assert!(
-        step(&quiet(noon()), &off, noon(), request(true)).ignored.unwrap().contains("strategy")
+        step(&idle_state(noon()), &off, noon(), rollback_event(true))
+            .ignored
+            .unwrap()
+            .contains("strategy")
     );
 }
 
 #[test]
-fn a_refused_rollback_is_reported_and_not_tried_again() {
-    let refusal = || probed(vec![blocker(Kind::Rollback, "web is at 3")]);
+fn refused_rollback_is_reported_and_not_retried() {
+    let refusal = || probed(vec![blocker(BlockerKind::Rollback, "web is at 3")]);
     for (phase, outcome, next) in [
         ("probing", refusal(), "steady"),
         ("preflight", refusal(), "releasing"),
-        ("undoing", Outcome::UndoImpossible("web is at 3".to_owned()), "returning"),
+        ("undoing", EffectOutcome::RollbackImpossible("web is at 3".to_owned()), "returning"),
     ] {
-        let state = answer(&reach(phase), outcome).state;
-        assert_eq!((state.phase.word(), &state.refused), (next, &None), "{phase}");
+        let state = complete_effect(&advance_to_phase(phase), outcome).state;
+        assert_eq!((state.phase.name(), &state.refused), (next, &None), "{phase}");
         assert!(
-            gate::wanted(&state, &quick_policy()).is_none_or(|job| !job.is_rollback()),
+            gate::pending_job(&state, &quick_policy()).is_none_or(|job| !job.is_rollback()),
             "{phase}"
         );
-        let text = sentences(&state);
+        let text = explanation_text(&state);
         assert!(
             text.contains("rollback-refused") && text.contains("web is at 3"),
             "{phase}: {text}"
         );
     }
-    let busy =
-        vec![blocker(Kind::PackagesAtWork, "apt"), blocker(Kind::Rollback, "web is unpacked")];
-    assert!(gate::pending_rollback(&answer(&reach("probing"), probed(busy)).state).is_some());
+    let busy = vec![
+        blocker(BlockerKind::PackagesAtWork, "apt"),
+        blocker(BlockerKind::Rollback, "web is unpacked"),
+    ];
+    assert!(
+        gate::pending_rollback(&complete_effect(&advance_to_phase("probing"), probed(busy)).state)
+            .is_some()
+    );
 }
 
 #[test]
-fn a_rollback_that_fails_halts_the_group() {
-    let sick =
+fn failed_rollback_halts_the_group() {
+    let unhealthy =
         HealthReport { failing: vec!["web is failed".to_owned()], ..HealthReport::default() };
-    let rebooted = resume(reach("undoing"), &boot(2), &quick_policy(), noon()).state;
+    let rebooted = resume(advance_to_phase("undoing"), &boot(2), &quick_policy(), noon()).state;
     for (state, outcome) in [
-        (reach("undoing"), Outcome::UndoFailed("dpkg failed".to_owned())),
-        (rebooted, Outcome::UndoImpossible("apt is busy".to_owned())),
-        (reach("verifying"), Outcome::Verified(sick)),
+        (advance_to_phase("undoing"), EffectOutcome::RollbackFailed("dpkg failed".to_owned())),
+        (rebooted, EffectOutcome::RollbackImpossible("apt is busy".to_owned())),
+        (advance_to_phase("verifying"), EffectOutcome::Verified(unhealthy)),
     ] {
-        let failed = answer(&state, outcome);
+        let failed = complete_effect(&state, outcome);
         assert!(matches!(failed.effects[..], [(_, Effect::Halt(_))]), "{failed:?}");
-        assert!(sentences(&failed.state).contains("the rollback failed"));
-        let halted = answer(&failed.state, Outcome::Halted).state;
+        assert!(explanation_text(&failed.state).contains("the rollback failed"));
+        let halted = complete_effect(&failed.state, EffectOutcome::Halted).state;
         assert!(matches!(halted.phase, Phase::Failed { halted: true, .. }), "{halted:?}");
         assert_eq!((halted.rollback, halted.denied.len()), (None, 0));
     }

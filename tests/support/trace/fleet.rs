@@ -2,26 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_core::lock::semaphore::{Holder, Slots};
+use lockkeeper_core::lock::semaphore::{GroupSemaphore, Holder};
 
 use super::{Change, Intent};
 
 /// The state of one lock group at some revision.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
-    pub slots: Slots,
-    pub tickets: BTreeMap<String, Seat>,
+    pub slots: GroupSemaphore,
+    pub tickets: BTreeMap<String, QueuedTicket>,
     /// The per-holder etcd keys, by node id.
     pub holders: BTreeMap<String, HolderKey>,
     pub settling: bool,
     /// Whether the key of a timed halt still exists, meaning that the halt has not expired.
-    pub halt_lasts: bool,
+    pub halt_unexpired: bool,
 }
 
 /// A ticket's position in the queue (its create revision) and its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seat {
-    pub create: i64,
+pub struct QueuedTicket {
+    pub create_revision: i64,
     pub lease: i64,
 }
 
@@ -36,14 +36,14 @@ pub struct HolderKey {
 
 /// The state of all lock groups at some revision, with every actor's current intent.
 #[derive(Clone, Debug, Default)]
-pub struct Fleet {
+pub struct LockSnapshot {
     pub groups: BTreeMap<String, Group>,
     pub intents: BTreeMap<String, Intent>,
 }
 
 /// A summary of the keys that one etcd revision wrote.
 #[derive(Clone, Debug, Default)]
-pub struct Written {
+pub struct RevisionWrites {
     /// Groups whose semaphore key was written.
     pub slots: BTreeSet<String>,
     /// Groups whose semaphore key was written with a lease.
@@ -58,24 +58,24 @@ pub struct Written {
 
 impl Group {
     /// Returns the group's semaphore, with an expired timed halt removed.
-    pub fn effective(&self) -> Slots {
-        self.slots.effective(self.halt_lasts)
+    pub fn effective(&self) -> GroupSemaphore {
+        self.slots.without_expired_halts(self.halt_unexpired)
     }
 
     /// Returns the node at the front of the queue.
     pub fn head(&self) -> Option<&str> {
-        let first = self.tickets.iter().min_by_key(|(_, seat)| seat.create);
+        let first = self.tickets.iter().min_by_key(|(_, ticket)| ticket.create_revision);
         first.map(|(node, _)| node.as_str())
     }
 
     /// Returns the holders that were not present in `before`. A different nonce counts as a new
     /// holder.
-    pub fn new_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Holder> {
-        self.slots.holders.iter().filter(|h| !before.slots.held_by(&h.node, &h.nonce))
+    pub fn new_holders_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Holder> {
+        self.slots.holders.iter().filter(|h| !before.slots.is_held_by(&h.node, &h.nonce))
     }
 }
 
-impl Fleet {
+impl LockSnapshot {
     /// Applies the changes of one revision.
     ///
     /// # Errors
@@ -85,16 +85,16 @@ impl Fleet {
         prefix: &str,
         revision: i64,
         changes: &[Change],
-    ) -> Result<Written, String> {
-        let mut written = Written::default();
+    ) -> Result<RevisionWrites, String> {
+        let mut written = RevisionWrites::default();
         for change in changes {
             let Some(path) = change.key.strip_prefix(prefix).and_then(|k| k.strip_prefix('/'))
             else {
                 continue;
             };
-            if let Some(who) = path.strip_prefix("intents/") {
+            if let Some(actor) = path.strip_prefix("intents/") {
                 let intent = change.value.as_deref().map(parse).transpose()?;
-                self.intents.insert(who.to_owned(), intent.unwrap_or(Intent::Rest));
+                self.intents.insert(actor.to_owned(), intent.unwrap_or(Intent::Rest));
             } else if let Some((name, key)) =
                 path.strip_prefix("groups/").and_then(|p| p.split_once('/'))
             {
@@ -113,7 +113,7 @@ impl Group {
         key: &str,
         revision: i64,
         change: &Change,
-        written: &mut Written,
+        written: &mut RevisionWrites,
     ) -> Result<(), String> {
         let (value, lease) = (change.value.as_deref(), change.lease);
         if key == "slots" {
@@ -128,25 +128,25 @@ impl Group {
                 written.settle.insert(name.to_owned(), lease);
             }
         } else if key == "halt" {
-            self.halt_lasts = value.is_some();
+            self.halt_unexpired = value.is_some();
         } else if key.starts_with("history/") && value.is_some() {
             written.history.insert(name.to_owned());
-            if change.create != revision {
+            if change.create_revision != revision {
                 written.overwritten.push(change.key.clone());
             }
         } else if let Some(node) = key.strip_prefix("queue/") {
-            let seat = Seat { create: change.create, lease };
-            set(&mut self.tickets, node, value.map(|_| seat));
+            let ticket = QueuedTicket { create_revision: change.create_revision, lease };
+            insert_or_remove(&mut self.tickets, node, value.map(|_| ticket));
         } else if let Some(node) = key.strip_prefix("holder/") {
             let nonce = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
             let key = value.map(|v| HolderKey { nonce: nonce(v), revision, lease });
-            set(&mut self.holders, node, key);
+            insert_or_remove(&mut self.holders, node, key);
         }
         Ok(())
     }
 }
 
-fn set<T>(map: &mut BTreeMap<String, T>, key: &str, value: Option<T>) {
+fn insert_or_remove<T>(map: &mut BTreeMap<String, T>, key: &str, value: Option<T>) {
     match value {
         Some(value) => map.insert(key.to_owned(), value),
         None => map.remove(key),

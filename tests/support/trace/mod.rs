@@ -13,7 +13,7 @@ pub mod fleet;
 mod rules;
 
 #[allow(unused_imports)] // Each test program uses only some of these.
-pub use rules::{Admission, Checked, Rules, Violation, admissions, check};
+pub use rules::{Admission, CheckedTrace, TraceAssumptions, Violation, check, check_admissions};
 
 /// A put or delete of one etcd key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Change {
     /// The new value; `None` when the key was deleted.
     pub value: Option<Vec<u8>>,
     /// The revision at which the key was created.
-    pub create: i64,
+    pub create_revision: i64,
     /// The key's lease id; 0 if it has none.
     pub lease: i64,
 }
@@ -56,12 +56,12 @@ pub enum Intent {
 }
 
 /// Returns the etcd key under which `actor` writes its intents.
-pub fn intent_key(prefix: &str, who: &str) -> String {
-    format!("{prefix}/intents/{who}")
+pub fn intent_key(prefix: &str, actor: &str) -> String {
+    format!("{prefix}/intents/{actor}")
 }
 
 /// Adds etcd watch events to the trace. Revisions that are already recorded are not duplicated.
-pub fn take(trace: &mut Trace, events: &[Event]) {
+pub fn record_events(trace: &mut Trace, events: &[Event]) {
     let mut new: Trace = BTreeMap::new();
     for event in events {
         let Some(kv) = event.kv() else { continue };
@@ -69,7 +69,7 @@ pub fn take(trace: &mut Trace, events: &[Event]) {
         new.entry(kv.mod_revision()).or_default().push(Change {
             key: String::from_utf8_lossy(kv.key()).into_owned(),
             value: put.then(|| kv.value().to_vec()),
-            create: kv.create_revision(),
+            create_revision: kv.create_revision(),
             lease: kv.lease(),
         });
     }
@@ -77,7 +77,7 @@ pub fn take(trace: &mut Trace, events: &[Event]) {
 }
 
 /// Formats the trace for a failure message, one change per line.
-pub fn told(trace: &Trace) -> String {
+pub fn format_trace(trace: &Trace) -> String {
     use std::fmt::Write as _;
     let mut text = String::new();
     for (revision, changes) in trace {

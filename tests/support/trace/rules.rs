@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::fleet::{Fleet, Group, Seat, Written};
+use super::fleet::{Group, LockSnapshot, QueuedTicket, RevisionWrites};
 use super::{Intent, Trace};
 
 /// Assumptions about the test run that determine how strictly a trace is checked.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Rules {
+pub struct TraceAssumptions {
     /// Whether all actors wrote intents. If so, every change must match an intent.
-    pub intents: bool,
+    pub intents_recorded: bool,
     /// Whether every waiter renewed its ticket in time. If so, no ticket may be lost.
-    pub calm: bool,
+    pub tickets_renewed: bool,
     /// The number of overdue holders that do not count against a group's `max`.
     pub quarantine: u32,
 }
@@ -29,16 +29,16 @@ pub struct Admission {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub revision: i64,
-    pub what: String,
+    pub description: String,
 }
 
 /// The summary of a trace that satisfied all invariants.
 #[derive(Clone, Debug, Default)]
-pub struct Checked {
+pub struct CheckedTrace {
     /// All admissions in order, and therefore with increasing fencing tokens.
     pub admissions: Vec<Admission>,
     /// The lock's state after the last revision.
-    pub fleet: Fleet,
+    pub fleet: LockSnapshot,
     /// The number of tickets that expired or were deleted without an intent to leave.
     pub lost_tickets: usize,
 }
@@ -47,24 +47,28 @@ pub struct Checked {
 ///
 /// # Errors
 /// Returns the first violation.
-pub fn check(prefix: &str, trace: &Trace, rules: Rules) -> Result<Checked, Violation> {
-    let mut replay = Replay { rules, ..Replay::default() };
+pub fn check(
+    prefix: &str,
+    trace: &Trace,
+    assumptions: TraceAssumptions,
+) -> Result<CheckedTrace, Violation> {
+    let mut replay = Replay { assumptions, ..Replay::default() };
     for (revision, changes) in trace {
-        let before = replay.sound.fleet.clone();
-        let fleet = &mut replay.sound.fleet;
+        let before = replay.checked.fleet.clone();
+        let fleet = &mut replay.checked.fleet;
         let done = fleet.apply(prefix, *revision, changes).and_then(|written| {
-            let after = replay.sound.fleet.clone();
-            replay.judge(&Turn { revision: *revision, before, after, written })
+            let after = replay.checked.fleet.clone();
+            replay.check_transition(&Transition { revision: *revision, before, after, written })
         });
-        done.map_err(|what| Violation { revision: *revision, what })?;
+        done.map_err(|description| Violation { revision: *revision, description })?;
     }
-    Ok(replay.sound)
+    Ok(replay.checked)
 }
 
 #[derive(Default)]
 struct Replay {
-    rules: Rules,
-    sound: Checked,
+    assumptions: TraceAssumptions,
+    checked: CheckedTrace,
     /// The fencing token of each node that currently holds slots.
     tokens: BTreeMap<String, i64>,
     /// For each node that is leaving the queue, the revision at which it declared that intent.
@@ -72,31 +76,31 @@ struct Replay {
 }
 
 /// The lock's state before and after one etcd revision.
-struct Turn {
+struct Transition {
     revision: i64,
-    before: Fleet,
-    after: Fleet,
-    written: Written,
+    before: LockSnapshot,
+    after: LockSnapshot,
+    written: RevisionWrites,
 }
 
-type Kept = Result<(), String>;
+type InvariantResult = Result<(), String>;
 
-fn promise(kept: bool, broken: impl FnOnce() -> String) -> Kept {
-    if kept { Ok(()) } else { Err(broken()) }
+fn require(holds: bool, message: impl FnOnce() -> String) -> InvariantResult {
+    if holds { Ok(()) } else { Err(message()) }
 }
 
-impl Turn {
+impl Transition {
     fn before(&self, group: &str) -> Group {
         self.before.groups.get(group).cloned().unwrap_or_default()
     }
 
     /// Returns whether any actor had declared `intent` before this revision.
-    fn intended(&self, intent: &Intent) -> bool {
+    fn was_intended(&self, intent: &Intent) -> bool {
         self.before.intents.values().any(|i| i == intent)
     }
 
-    fn unlocked(&self, group: &str, node: &str) -> bool {
-        self.intended(&Intent::Unlock { group: group.to_owned(), node: node.to_owned() })
+    fn was_unlock_intended(&self, group: &str, node: &str) -> bool {
+        self.was_intended(&Intent::Unlock { group: group.to_owned(), node: node.to_owned() })
     }
 
     fn intent(&self, node: &str) -> &Intent {
@@ -105,59 +109,85 @@ impl Turn {
 }
 
 impl Replay {
-    fn judge(&mut self, turn: &Turn) -> Kept {
-        let admitted = admissions(&turn.before, &turn.after, self.rules.quarantine)?;
-        for (name, group) in &turn.after.groups {
-            let before = turn.before(name);
-            for holder in group.new_since(&before).filter(|holder| holder.by_hand()) {
-                self.by_hand(turn, name, &holder.node)?;
+    fn check_transition(&mut self, transition: &Transition) -> InvariantResult {
+        let admitted =
+            check_admissions(&transition.before, &transition.after, self.assumptions.quarantine)?;
+        for (name, group) in &transition.after.groups {
+            let before = transition.before(name);
+            for holder in group.new_holders_since(&before).filter(|holder| holder.is_manual()) {
+                self.check_manual_lock(transition, name, &holder.node)?;
             }
-            whole(name, &before, group, turn)?;
-            self.administered(name, &before, group, turn)?;
-            self.gone(name, &before, group, turn)?;
+            check_key_consistency(name, &before, group, transition)?;
+            self.check_admin_changes(name, &before, group, transition)?;
+            self.check_removed_holders(name, &before, group, transition)?;
         }
         for (node, groups) in admitted {
-            self.admitted(turn, node, groups)?;
+            self.check_admission(transition, node, groups)?;
         }
-        self.all_or_nothing(turn)?;
-        self.tickets(turn)?;
-        self.left(turn)?;
-        self.declared(turn)
+        self.check_atomic_release(transition)?;
+        self.check_tickets(transition)?;
+        self.check_departures(transition)?;
+        self.check_declared_tokens(transition)
     }
 
     /// Checks that a node admitted from the queue still wanted a slot, and records the admission.
-    fn admitted(&mut self, turn: &Turn, node: String, groups: BTreeSet<String>) -> Kept {
-        let may = [Intent::Acquire, Intent::Leave];
-        promise(!self.rules.intents || may.contains(turn.intent(&node)), || {
-            format!("{node} was admitted when it no longer wanted a slot ({:?})", turn.intent(&node))
-        })?;
-        self.tokens.insert(node.clone(), turn.revision);
-        self.sound.admissions.push(Admission { revision: turn.revision, node, groups });
+    fn check_admission(
+        &mut self,
+        transition: &Transition,
+        node: String,
+        groups: BTreeSet<String>,
+    ) -> InvariantResult {
+        let allowed = [Intent::Acquire, Intent::Leave];
+        require(
+            !self.assumptions.intents_recorded || allowed.contains(transition.intent(&node)),
+            || {
+                format!(
+                    "{node} was admitted when it no longer wanted a slot ({:?})",
+                    transition.intent(&node)
+                )
+            },
+        )?;
+        self.tokens.insert(node.clone(), transition.revision);
+        self.checked.admissions.push(Admission { revision: transition.revision, node, groups });
         Ok(())
     }
 
-    fn by_hand(&self, turn: &Turn, group: &str, node: &str) -> Kept {
-        let meant = turn.intended(&Intent::Lock { group: group.to_owned(), node: node.to_owned() });
-        promise(!self.rules.intents || meant, || format!("nobody locked for {node}"))
+    fn check_manual_lock(
+        &self,
+        transition: &Transition,
+        group: &str,
+        node: &str,
+    ) -> InvariantResult {
+        let intended = transition
+            .was_intended(&Intent::Lock { group: group.to_owned(), node: node.to_owned() });
+        require(!self.assumptions.intents_recorded || intended, || {
+            format!("nobody locked for {node}")
+        })
     }
 
     /// Checks that every removed holder released its slot or was unlocked by an administrator.
-    fn gone(&self, name: &str, before: &Group, after: &Group, turn: &Turn) -> Kept {
-        if !self.rules.intents {
+    fn check_removed_holders(
+        &self,
+        name: &str,
+        before: &Group,
+        after: &Group,
+        transition: &Transition,
+    ) -> InvariantResult {
+        if !self.assumptions.intents_recorded {
             return Ok(());
         }
         for holder in &before.slots.holders {
             let node = &holder.node;
-            if after.slots.held_by(node, &holder.nonce) {
+            if after.slots.is_held_by(node, &holder.nonce) {
                 continue;
             }
-            let own = self.tokens.get(node).map(|token| Intent::Release(*token));
-            let meant = own.is_some_and(|own| turn.intent(node) == &own)
-                || turn.unlocked(name, node)
+            let release_intent = self.tokens.get(node).map(|token| Intent::Release(*token));
+            let intended = release_intent.is_some_and(|intent| transition.intent(node) == &intent)
+                || transition.was_unlock_intended(name, node)
                 // After a partial unlock, the node releases its remaining slots before it queues
                 // again.
-                || (*turn.intent(node) == Intent::Acquire && self.in_part(&turn.before, node));
-            promise(meant, || {
+                || (*transition.intent(node) == Intent::Acquire && self.holds_only_some_slots(&transition.before, node));
+            require(intended, || {
                 format!("{node} lost its slot of {name} without a release or an unlock")
             })?;
         }
@@ -165,56 +195,72 @@ impl Replay {
     }
 
     /// Checks that a group's `max` and halt change only when an administrator intended it.
-    fn administered(&self, name: &str, before: &Group, after: &Group, turn: &Turn) -> Kept {
-        if !self.rules.intents {
+    fn check_admin_changes(
+        &self,
+        name: &str,
+        before: &Group,
+        after: &Group,
+        transition: &Transition,
+    ) -> InvariantResult {
+        if !self.assumptions.intents_recorded {
             return Ok(());
         }
         let (old, new) = (before.effective(), after.effective());
         let group = name.to_owned();
         let set = Intent::SetMax { group: group.clone(), max: new.max };
-        promise(old.max == new.max || turn.intended(&set), || {
+        require(old.max == new.max || transition.was_intended(&set), || {
             format!("nobody set max of {name} to {}", new.max)
         })?;
         // A timed halt ends without an intent when its key expires.
-        if before.slots == after.slots && before.halt_lasts && !after.halt_lasts {
+        if before.slots == after.slots && before.halt_unexpired && !after.halt_unexpired {
             return Ok(());
         }
         let wanted =
             if new.halt.is_some() { Intent::Halt { group } } else { Intent::Resume { group } };
-        promise(old.halt == new.halt || turn.intended(&wanted), || {
+        require(old.halt == new.halt || transition.was_intended(&wanted), || {
             format!("nobody meant the halt of {name} to become {:?}", new.halt)
         })
     }
 
     /// Returns how many of the slots from its current admission a node still holds, and how many it
     /// was granted.
-    fn still_in(&self, fleet: &Fleet, node: &str) -> Option<(usize, usize)> {
+    fn count_held_slots(&self, fleet: &LockSnapshot, node: &str) -> Option<(usize, usize)> {
         let token = self.tokens.get(node)?;
-        let admission = self.sound.admissions.iter().rev().find(|a| a.revision == *token)?;
-        let inside = |name: &&String| {
+        let admission = self.checked.admissions.iter().rev().find(|a| a.revision == *token)?;
+        let is_held = |name: &&String| {
             let slots = fleet.groups.get(*name).map(|group| &group.slots);
-            slots.and_then(|slots| slots.holder(node)).is_some_and(|h| !h.by_hand())
+            slots.and_then(|slots| slots.holder(node)).is_some_and(|h| !h.is_manual())
         };
-        Some((admission.groups.iter().filter(inside).count(), admission.groups.len()))
+        Some((admission.groups.iter().filter(is_held).count(), admission.groups.len()))
     }
 
-    fn in_part(&self, fleet: &Fleet, node: &str) -> bool {
-        self.still_in(fleet, node).is_some_and(|(inside, of)| inside < of)
+    fn holds_only_some_slots(&self, fleet: &LockSnapshot, node: &str) -> bool {
+        self.count_held_slots(fleet, node).is_some_and(|(held, granted)| held < granted)
     }
 
     /// Checks that a node releases all of its slots at once.
-    fn all_or_nothing(&mut self, turn: &Turn) -> Kept {
+    fn check_atomic_release(&mut self, transition: &Transition) -> InvariantResult {
         let mut gone = Vec::new();
         for node in self.tokens.keys() {
-            let (inside, of) = self.still_in(&turn.after, node).unwrap_or_default();
-            if inside == 0 {
+            let (held, granted) =
+                self.count_held_slots(&transition.after, node).unwrap_or_default();
+            if held == 0 {
                 gone.push(node.clone());
             }
-            let before = self.still_in(&turn.before, node).unwrap_or_default().0;
-            let taken_away = turn.after.groups.keys().any(|group| turn.unlocked(group, node));
-            promise(inside == 0 || inside >= before || taken_away || !self.rules.intents, || {
-                format!("{node} released only some of its slots and still has {inside} of {of}")
-            })?;
+            let before = self.count_held_slots(&transition.before, node).unwrap_or_default().0;
+            let taken_away = transition
+                .after
+                .groups
+                .keys()
+                .any(|group| transition.was_unlock_intended(group, node));
+            require(
+                held == 0 || held >= before || taken_away || !self.assumptions.intents_recorded,
+                || {
+                    format!(
+                        "{node} released only some of its slots and still has {held} of {granted}"
+                    )
+                },
+            )?;
         }
         for node in gone {
             self.tokens.remove(&node);
@@ -224,19 +270,21 @@ impl Replay {
 
     /// Checks that every ticket has a lease, and disappears only when its waiter is admitted or
     /// leaves.
-    fn tickets(&mut self, turn: &Turn) -> Kept {
-        for (name, group) in &turn.after.groups {
-            let before = turn.before(name);
-            for (node, seat) in &group.tickets {
-                promise(seat.lease != 0, || format!("{node}'s ticket in {name} has no lease"))?;
+    fn check_tickets(&mut self, transition: &Transition) -> InvariantResult {
+        for (name, group) in &transition.after.groups {
+            let before = transition.before(name);
+            for (node, ticket) in &group.tickets {
+                require(ticket.lease != 0, || format!("{node}'s ticket in {name} has no lease"))?;
             }
             for node in before.tickets.keys().filter(|n| !group.tickets.contains_key(*n)) {
-                let admitted = group.slots.holder(node).is_some_and(|h| !h.by_hand());
-                if admitted || *turn.intent(node) == Intent::Leave {
+                let admitted = group.slots.holder(node).is_some_and(|h| !h.is_manual());
+                if admitted || *transition.intent(node) == Intent::Leave {
                     continue;
                 }
-                self.sound.lost_tickets += 1;
-                promise(!self.rules.calm, || format!("{node} lost its ticket in {name}"))?;
+                self.checked.lost_tickets += 1;
+                require(!self.assumptions.tickets_renewed, || {
+                    format!("{node} lost its ticket in {name}")
+                })?;
             }
         }
         Ok(())
@@ -244,14 +292,15 @@ impl Replay {
 
     /// Checks that a node that has left the queue has no ticket. A ticket whose write was still in
     /// flight may appear later; it expires with its lease.
-    fn left(&mut self, turn: &Turn) -> Kept {
-        for (who, intent) in &turn.after.intents {
+    fn check_departures(&mut self, transition: &Transition) -> InvariantResult {
+        for (actor, intent) in &transition.after.intents {
             if *intent == Intent::Leave {
-                self.leaving.entry(who.clone()).or_insert(turn.revision);
-            } else if let Some(since) = self.leaving.remove(who) {
-                let mut tickets = turn.after.groups.values().filter_map(|g| g.tickets.get(who));
-                promise(tickets.all(|seat| seat.create > since), || {
-                    format!("{who} has left and its ticket is still there")
+                self.leaving.entry(actor.clone()).or_insert(transition.revision);
+            } else if let Some(since) = self.leaving.remove(actor) {
+                let mut tickets =
+                    transition.after.groups.values().filter_map(|g| g.tickets.get(actor));
+                require(tickets.all(|ticket| ticket.create_revision > since), || {
+                    format!("{actor} has left and its ticket is still there")
                 })?;
             }
         }
@@ -259,12 +308,12 @@ impl Replay {
     }
 
     /// Checks that the fencing token a node releases is the one from its last admission.
-    fn declared(&self, turn: &Turn) -> Kept {
-        for (who, intent) in &turn.after.intents {
+    fn check_declared_tokens(&self, transition: &Transition) -> InvariantResult {
+        for (actor, intent) in &transition.after.intents {
             let Intent::Release(token) = intent else { continue };
-            let known = self.sound.admissions.iter().rev().find(|a| a.node == *who);
-            promise(known.is_some_and(|a| a.revision == *token), || {
-                format!("{who} was told token {token} and was admitted by {known:?}")
+            let known = self.checked.admissions.iter().rev().find(|a| a.node == *actor);
+            require(known.is_some_and(|a| a.revision == *token), || {
+                format!("{actor} was told token {token} and was admitted by {known:?}")
             })?;
         }
         Ok(())
@@ -277,59 +326,66 @@ impl Replay {
 ///
 /// # Errors
 /// Describes the violated invariant.
-pub fn admissions(
-    before: &Fleet,
-    after: &Fleet,
+pub fn check_admissions(
+    before: &LockSnapshot,
+    after: &LockSnapshot,
     quarantine: u32,
 ) -> Result<BTreeMap<String, BTreeSet<String>>, String> {
-    let was = |name: &str| before.groups.get(name).cloned().unwrap_or_default();
+    let group_before = |name: &str| before.groups.get(name).cloned().unwrap_or_default();
     let mut admitted: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, group) in &after.groups {
-        let before = was(name);
-        for holder in group.new_since(&before) {
-            fits(name, &before, group, quarantine)?;
-            if !holder.by_hand() {
+        let before = group_before(name);
+        for holder in group.new_holders_since(&before) {
+            check_capacity(name, &before, group, quarantine)?;
+            if !holder.is_manual() {
                 admitted.entry(holder.node.clone()).or_default().insert(name.clone());
             }
         }
     }
     for (node, groups) in &admitted {
-        in_turn(before, after, node, groups)?;
+        check_queue_order(before, after, node, groups)?;
     }
     Ok(admitted)
 }
 
 /// Checks that an admission does not exceed `max`, enter a halted group, or duplicate a node id.
-fn fits(name: &str, before: &Group, after: &Group, quarantine: u32) -> Kept {
+fn check_capacity(name: &str, before: &Group, after: &Group, quarantine: u32) -> InvariantResult {
     let (holders, max) = (&after.slots.holders, after.slots.max as usize);
     let overdue = holders.iter().filter(|h| h.overdue).count();
     let counted = holders.len() - overdue.min(quarantine as usize);
-    promise(counted <= max, || format!("{counted} hold slots of {name}, max is {max}"))?;
+    require(counted <= max, || format!("{counted} hold slots of {name}, max is {max}"))?;
     let nodes: BTreeSet<_> = holders.iter().map(|h| &h.node).collect();
-    promise(nodes.len() == holders.len(), || format!("a node holds {name} twice"))?;
+    require(nodes.len() == holders.len(), || format!("a node holds {name} twice"))?;
     let halted = before.effective().halt.is_some() || after.effective().halt.is_some();
-    promise(!halted, || format!("a node was admitted to {name}, which is halted"))
+    require(!halted, || format!("a node was admitted to {name}, which is halted"))
 }
 
 /// Checks that a queued node was admitted to all its groups at once, from the head of each queue,
 /// and not during a settle period.
-fn in_turn(before: &Fleet, after: &Fleet, node: &str, groups: &BTreeSet<String>) -> Kept {
-    let seat = |(name, group): (&String, &Group)| Some((name.clone(), *group.tickets.get(node)?));
-    let seats: BTreeMap<String, Seat> = before.groups.iter().filter_map(seat).collect();
-    let queued: BTreeSet<_> = seats.keys().cloned().collect();
-    promise(queued == *groups, || {
+fn check_queue_order(
+    before: &LockSnapshot,
+    after: &LockSnapshot,
+    node: &str,
+    groups: &BTreeSet<String>,
+) -> InvariantResult {
+    let ticket_of =
+        |(name, group): (&String, &Group)| Some((name.clone(), *group.tickets.get(node)?));
+    let tickets: BTreeMap<String, QueuedTicket> =
+        before.groups.iter().filter_map(ticket_of).collect();
+    let queued: BTreeSet<_> = tickets.keys().cloned().collect();
+    require(queued == *groups, || {
         format!("{node} queued for {queued:?} and was admitted to {groups:?}")
     })?;
-    let places: BTreeSet<_> = seats.values().map(|seat| seat.create).collect();
-    promise(places.len() == 1, || format!("{node} has several places in line: {places:?}"))?;
+    let positions: BTreeSet<_> = tickets.values().map(|ticket| ticket.create_revision).collect();
+    require(positions.len() == 1, || format!("{node} has several places in line: {positions:?}"))?;
     for name in groups {
         let (before, after) = (&before.groups[name], &after.groups[name]);
         let head = before.head();
-        promise(head == Some(node), || {
+        require(head == Some(node), || {
             format!("{node} was admitted to {name} out of turn, before {head:?}")
         })?;
-        promise(!before.settling, || format!("{node} was admitted while {name} settles"))?;
-        promise(!after.tickets.contains_key(node), || {
+        require(!before.settling, || format!("{node} was admitted while {name} settles"))?;
+        require(!after.tickets.contains_key(node), || {
             format!("{node} was admitted to {name} and its ticket is still there")
         })?;
     }
@@ -337,36 +393,43 @@ fn in_turn(before: &Fleet, after: &Fleet, node: &str, groups: &BTreeSet<String>)
 }
 
 /// Checks that a group's semaphore is consistent with its holder, history and settle keys.
-fn whole(name: &str, before: &Group, after: &Group, turn: &Turn) -> Kept {
+fn check_key_consistency(
+    name: &str,
+    before: &Group,
+    after: &Group,
+    transition: &Transition,
+) -> InvariantResult {
     let nodes: BTreeSet<_> = after.slots.holders.iter().map(|h| &h.node).collect();
-    promise(after.holders.keys().eq(nodes.iter().copied()), || {
+    require(after.holders.keys().eq(nodes.iter().copied()), || {
         format!("{nodes:?} hold {name}, with keys of {:?}", after.holders.keys())
     })?;
     for holder in &after.slots.holders {
         let key = &after.holders[&holder.node];
-        promise(key.nonce == holder.nonce && key.lease == 0, || {
+        require(key.nonce == holder.nonce && key.lease == 0, || {
             format!("{}'s key in {name} is {key:?}", holder.node)
         })?;
-        let new = !before.slots.held_by(&holder.node, &holder.nonce);
-        promise(new || before.holders.get(&holder.node) == Some(key), || {
+        let new = !before.slots.is_held_by(&holder.node, &holder.nonce);
+        require(new || before.holders.get(&holder.node) == Some(key), || {
             format!("{}'s token in {name} changed while it holds", holder.node)
         })?;
     }
-    promise(!turn.written.leased.contains(name), || format!("{name}'s slots hang on a lease"))?;
-    let wrote = turn.written.slots.contains(name);
-    promise(!wrote || before.slots != after.slots, || {
+    require(!transition.written.leased.contains(name), || {
+        format!("{name}'s slots hang on a lease")
+    })?;
+    let wrote = transition.written.slots.contains(name);
+    require(!wrote || before.slots != after.slots, || {
         format!("a write changed nothing in {name}")
     })?;
-    promise(wrote == turn.written.history.contains(name), || {
+    require(wrote == transition.written.history.contains(name), || {
         format!("{name}'s history must get an entry exactly when its semaphore changes")
     })?;
-    promise(turn.written.overwritten.is_empty(), || {
-        format!("history was overwritten: {:?}", turn.written.overwritten)
+    require(transition.written.overwritten.is_empty(), || {
+        format!("history was overwritten: {:?}", transition.written.overwritten)
     })?;
-    if let Some(lease) = turn.written.settle.get(name) {
-        promise(*lease != 0, || format!("{name} settles without a lease"))?;
+    if let Some(lease) = transition.written.settle.get(name) {
+        require(*lease != 0, || format!("{name} settles without a lease"))?;
         let freed = before.slots.holders.iter().any(|h| after.slots.holder(&h.node).is_none());
-        promise(freed, || format!("{name} settles though nobody gave a slot back"))?;
+        require(freed, || format!("{name} settles though nobody gave a slot back"))?;
     }
     Ok(())
 }

@@ -8,7 +8,7 @@
 
 /// The `eventtype` of an Omaha event: the update step that it reports on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum OmahaEventType {
     /// The event reports on the update as a whole.
     Update = 3,
     DownloadStarted = 13,
@@ -20,7 +20,7 @@ pub enum Kind {
 
 /// The `eventresult` of an Omaha event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum OmahaEventResult {
     Error = 0,
     /// The step succeeded. For a whole update, this means that only the reboot remains.
     Success = 1,
@@ -31,7 +31,7 @@ pub enum Outcome {
 
 /// The `errorcode` of a failed Omaha event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Code {
+pub enum OmahaErrorCode {
     /// Any failure without a more specific code: `kActionCodeError`.
     Other = 1,
     /// The packages could not be installed: `kActionCodePostinstallRunnerError`.

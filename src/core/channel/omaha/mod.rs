@@ -7,11 +7,11 @@
 //! agent state change ─► UpdateProgress ─► TrackedOffer ─► OmahaEvent ─► server
 //! ```
 
-pub mod course;
 pub mod event;
-pub mod news;
+pub mod progress;
 pub mod request;
 pub mod response;
-pub mod when;
+pub mod timing;
+pub mod tracking;
 
-pub(crate) const PROTOCOL: &str = "3.0";
+pub(crate) const PROTOCOL_VERSION: &str = "3.0";

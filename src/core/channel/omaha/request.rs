@@ -3,17 +3,17 @@
 use quick_xml::escape::escape;
 use semver::Version;
 
-use super::{PROTOCOL, news::Event};
+use super::{PROTOCOL_VERSION, progress::OmahaEvent};
 
 /// The client name and version, which the Omaha server shows to its operators.
-const CLIENT: &str = concat!("lockkeeper-", env!("CARGO_PKG_VERSION"));
+const CLIENT_VERSION: &str = concat!("lockkeeper-", env!("CARGO_PKG_VERSION"));
 /// The version reported by a node that has not run a release yet.
-const NONE: &str = "0.0.0";
+const NO_RELEASE_VERSION: &str = "0.0.0";
 
 /// One request to an Omaha server. Its string fields are not validated.
 #[derive(Clone, Copy, Debug)]
-pub struct Request<'a> {
-    pub node: Node<'a>,
+pub struct OmahaRequest<'a> {
+    pub node: OmahaNode<'a>,
     /// The application id that is registered on the Omaha server.
     pub app: &'a str,
     /// The channel's name, which selects the group on the Omaha server.
@@ -22,31 +22,31 @@ pub struct Request<'a> {
     pub version: Option<&'a Version>,
     /// A unique request id of 32 hex digits.
     pub id: &'a str,
-    pub about: About,
+    pub purpose: RequestPurpose,
     /// The progress events to report to the server.
-    pub events: &'a [Event],
+    pub events: &'a [OmahaEvent],
 }
 
 /// The purpose of an Omaha request, in addition to reporting its events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum About {
+pub enum RequestPurpose {
     /// The request only reports events.
-    Events,
+    EventsOnly,
     /// The request also reports that the node is alive.
-    Itself,
+    Ping,
     /// The request pings the server and also asks which release to install next.
-    Updates,
+    UpdateCheck,
 }
 
 /// The details about a node that are sent to an Omaha server.
 #[derive(Clone, Copy, Debug)]
-pub struct Node<'a> {
+pub struct OmahaNode<'a> {
     /// The node's id: 32 hex digits.
     pub id: &'a str,
     /// The node's display name.
     pub name: &'a str,
     /// The node's current boot id, a UUID.
-    pub boot: &'a str,
+    pub boot_id: &'a str,
     /// Identifies the agent process that sends the request: 32 hex digits.
     pub session: &'a str,
     /// The node's distribution and its codename: `("debian", "bookworm")`.
@@ -55,15 +55,17 @@ pub struct Node<'a> {
     pub arch: &'a str,
 }
 
-impl Request<'_> {
+impl OmahaRequest<'_> {
     /// Returns the XML body of the POST request.
     #[must_use]
     pub fn to_xml(&self) -> String {
         let Self { node, events, .. } = self;
-        let version = self.version.map_or_else(|| NONE.to_owned(), ToString::to_string);
-        let (request, session, user) = (guid(self.id), guid(node.session), guid(node.id));
+        let version =
+            self.version.map_or_else(|| NO_RELEASE_VERSION.to_owned(), ToString::to_string);
+        let (request, session, user) =
+            (format_guid(self.id), format_guid(node.session), format_guid(node.id));
         let sp = format!("{version}_{}", node.arch);
-        let boot = format!("{{{}}}", node.boot);
+        let boot = format!("{{{}}}", node.boot_id);
         let os = [
             ("platform", node.system.0),
             ("version", node.system.1),
@@ -78,35 +80,39 @@ impl Request<'_> {
             ("machineid", node.id),
             ("machinealias", node.name),
             ("lang", "en"),
-            ("board", board(node.arch)),
+            ("board", board_name(node.arch)),
         ];
-        let mut inner: String = events.iter().map(event).collect();
-        if self.about != About::Events {
-            inner += &tag("ping", &[("active", "1")], "");
+        let mut inner: String = events.iter().map(event_element).collect();
+        if self.purpose != RequestPurpose::EventsOnly {
+            inner += &xml_element("ping", &[("active", "1")], "");
         }
-        if self.about == About::Updates {
-            inner += &tag("updatecheck", &[], "");
+        if self.purpose == RequestPurpose::UpdateCheck {
+            inner += &xml_element("updatecheck", &[], "");
         }
         let root = [
-            ("protocol", PROTOCOL),
-            ("version", CLIENT),
-            ("updaterversion", CLIENT),
+            ("protocol", PROTOCOL_VERSION),
+            ("version", CLIENT_VERSION),
+            ("updaterversion", CLIENT_VERSION),
             ("installsource", "scheduler"),
             ("ismachine", "1"),
             ("requestid", &request),
             ("sessionid", &session),
             ("userid", &user),
         ];
-        let inner = tag("os", &os, "") + &tag("app", &app, &inner);
-        format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{}\n", tag("request", &root, &inner))
+        let inner = xml_element("os", &os, "") + &xml_element("app", &app, &inner);
+        format!(
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{}\n",
+            xml_element("request", &root, &inner)
+        )
     }
 }
 
-fn event(event: &Event) -> String {
+fn event_element(event: &OmahaEvent) -> String {
     let number = |number: u16| number.to_string();
     let (kind, outcome) = (number(event.kind as u16), number(event.outcome as u16));
     let code = number(event.code.map_or(0, |code| code as u16));
-    let previous = event.previous.as_ref().map_or_else(|| NONE.to_owned(), ToString::to_string);
+    let previous =
+        event.previous.as_ref().map_or_else(|| NO_RELEASE_VERSION.to_owned(), ToString::to_string);
     let mut attributes = vec![
         ("eventtype", kind.as_str()),
         ("eventresult", &outcome),
@@ -115,10 +121,10 @@ fn event(event: &Event) -> String {
     ];
     let next = event.next.as_ref().map(ToString::to_string);
     attributes.extend(next.as_deref().map(|next| ("nextversion", next)));
-    tag("event", &attributes, "")
+    xml_element("event", &attributes, "")
 }
 
-fn tag(name: &str, attributes: &[(&str, &str)], inner: &str) -> String {
+fn xml_element(name: &str, attributes: &[(&str, &str)], inner: &str) -> String {
     let attribute = |(name, value): &(&str, &str)| format!(" {name}=\"{}\"", escape(*value));
     let attributes: String = attributes.iter().map(attribute).collect();
     if inner.is_empty() {
@@ -128,14 +134,14 @@ fn tag(name: &str, attributes: &[(&str, &str)], inner: &str) -> String {
 }
 
 /// Formats 32 hex digits as the GUID that Omaha expects: `{01234567-89ab-…}`.
-fn guid(hex: &str) -> String {
+fn format_guid(hex: &str) -> String {
     let part = |from: usize, to: usize| hex.get(from..to).unwrap_or_default();
     let parts = [part(0, 8), part(8, 12), part(12, 16), part(16, 20), part(20, 32)];
     format!("{{{}}}", parts.join("-"))
 }
 
 /// Returns the `board` attribute from which Nebraska determines the architecture.
-fn board(arch: &str) -> &str {
+fn board_name(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64-usr",
         "aarch64" => "arm64-usr",
@@ -146,33 +152,33 @@ fn board(arch: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::channel::omaha::news::News;
+    use crate::channel::omaha::progress::UpdateProgress;
 
-    const NODE: Node<'_> = Node {
+    const NODE: OmahaNode<'_> = OmahaNode {
         id: "00112233445566778899aabbccddeeff",
         name: "web \"1\" & <co>",
-        boot: "a0b1c2d3-0000-4000-8000-000000000001",
+        boot_id: "a0b1c2d3-0000-4000-8000-000000000001",
         session: "ffeeddccbbaa99887766554433221100",
         system: ("debian", "bookworm"),
         arch: "x86_64",
     };
 
     #[test]
-    fn a_check_says_who_asks_and_what_runs() {
+    fn update_check_names_the_node_and_its_release() {
         let version = Version::new(1, 2, 3);
-        let request = Request {
+        let request = OmahaRequest {
             node: NODE,
             app: "{e96281a6-d1af-4bde-9a0a-97b76e56dc57}",
             track: "stable",
             version: Some(&version),
             id: "0123456789abcdef0123456789abcdef",
-            about: About::Updates,
+            purpose: RequestPurpose::UpdateCheck,
             events: &[],
         };
         let text = request.to_xml();
         let expected = format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<request protocol=\"3.0\" version=\"{CLIENT}\" \
-             updaterversion=\"{CLIENT}\" installsource=\"scheduler\" ismachine=\"1\" \
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<request protocol=\"3.0\" version=\"{CLIENT_VERSION}\" \
+             updaterversion=\"{CLIENT_VERSION}\" installsource=\"scheduler\" ismachine=\"1\" \
              requestid=\"{{01234567-89ab-cdef-0123-456789abcdef}}\" \
              sessionid=\"{{ffeeddcc-bbaa-9988-7766-554433221100}}\" \
              userid=\"{{00112233-4455-6677-8899-aabbccddeeff}}\">\
@@ -184,28 +190,28 @@ mod tests {
              <ping active=\"1\"/><updatecheck/></app></request>\n"
         );
         assert_eq!(text, expected);
-        let first = Request { version: None, ..request }.to_xml();
+        let first = OmahaRequest { version: None, ..request }.to_xml();
         assert!(first.contains(" version=\"0.0.0\" track="), "{first}");
     }
 
     #[test]
-    fn news_alone_are_no_check() {
-        let (kind, outcome, code) = News::RolledBack.numbers();
+    fn event_request_has_no_ping_or_update_check() {
+        let (kind, outcome, code) = UpdateProgress::RolledBack.event_codes();
         let event =
-            Event { kind, outcome, code, previous: None, next: Some(Version::new(1, 0, 0)) };
-        let request = Request {
+            OmahaEvent { kind, outcome, code, previous: None, next: Some(Version::new(1, 0, 0)) };
+        let request = OmahaRequest {
             node: NODE,
             app: "app",
             track: "stable",
             version: None,
             id: "",
-            about: About::Events,
+            purpose: RequestPurpose::EventsOnly,
             events: &[event],
         };
         let text = request.to_xml();
-        let told = "<event eventtype=\"3\" eventresult=\"0\" errorcode=\"44\" \
+        let expected = "<event eventtype=\"3\" eventresult=\"0\" errorcode=\"44\" \
                     previousversion=\"0.0.0\" nextversion=\"1.0.0\"/></app>";
-        assert!(text.contains(told), "{text}");
+        assert!(text.contains(expected), "{text}");
         assert!(!text.contains("ping") && !text.contains("updatecheck"), "{text}");
     }
 }

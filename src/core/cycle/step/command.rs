@@ -1,49 +1,52 @@
 //! The transitions for `rebootctl run`: accepting a command, and ending the cycle when the command
 //! finishes or its caller disconnects.
 
-use super::Machine;
+use super::StateMachine;
 use crate::cycle::{
-    command::{Caller, Command, News},
+    command::{Command, CommandCaller, CommandEvent},
     state::{Job, Phase},
 };
 
-impl Machine<'_> {
-    pub(super) fn take_command(&mut self, news: News) {
-        match news {
-            News::Asked(command) => self.command_asked(command),
-            News::Ended(caller) => self.caller_left(&caller, true),
-            News::Gone(caller) => self.caller_left(&caller, false),
+impl StateMachine<'_> {
+    pub(super) fn handle_command_event(&mut self, event: CommandEvent) {
+        match event {
+            CommandEvent::Requested(command) => self.handle_command_request(command),
+            CommandEvent::Ended(caller) => self.handle_caller_exit(&caller, true),
+            CommandEvent::Disconnected(caller) => self.handle_caller_exit(&caller, false),
         }
     }
 
-    fn command_asked(&mut self, command: Command) {
-        if !self.policy.act {
-            self.ignore(
+    fn handle_command_request(&mut self, command: Command) {
+        if !self.policy.may_act {
+            self.ignore_event(
                 "strategy is \"off\", so lockkeeper takes no slot for this machine: set another \
                  strategy, or run the command directly",
             );
-        } else if self.state.phase.held().is_some() {
-            self.ignore("a cycle is in progress: see `rebootctl explain`");
+        } else if self.state.phase.job_holding_slot().is_some() {
+            self.ignore_event("a cycle is in progress: see `rebootctl explain`");
         } else if let Some(other) = &self.state.command {
-            self.ignore(&format!("another command is waiting for its turn: {}", other.reason));
+            self.ignore_event(&format!(
+                "another command is waiting for its turn: {}",
+                other.reason
+            ));
         } else {
             self.state.command = Some(command);
             self.state.hold_off = None;
-            self.state.in_vain = 0;
+            self.state.aborted_cycles = 0;
         }
     }
 
     /// Handles a `rebootctl run` caller that has finished or disconnected. `ended` is true if its
     /// command is known not to be running.
-    fn caller_left(&mut self, caller: &Caller, ended: bool) {
+    fn handle_caller_exit(&mut self, caller: &CommandCaller, ended: bool) {
         if self.state.command.take_if(|command| command.caller == *caller).is_none() {
             return;
         }
         match self.state.phase.clone() {
-            Phase::Running { job } if ended => self.command_ended(job),
+            Phase::Running { job } if ended => self.finish_command(job),
             phase => {
-                if let Some(next) = phase.called_off() {
-                    self.go(next);
+                if let Some(next) = phase.into_cancelled() {
+                    self.enter_phase(next);
                 }
             }
         }
@@ -55,14 +58,14 @@ impl Machine<'_> {
         let (Phase::Running { job }, None) = (&self.state.phase, &self.state.command) else {
             return false;
         };
-        self.command_ended(job.clone());
+        self.finish_command(job.clone());
         true
     }
 
-    fn command_ended(&mut self, job: Job) {
+    fn finish_command(&mut self, job: Job) {
         // Check for updates soon: the command may have installed the staged packages, or made a
         // reboot necessary.
-        self.state.supply.next_check = self.now.mono;
-        self.go(Phase::Restoring { job });
+        self.state.preparation.next_check = self.now.mono;
+        self.enter_phase(Phase::Restoring { job });
     }
 }

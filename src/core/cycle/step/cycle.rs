@@ -3,145 +3,172 @@
 
 use std::time::Duration;
 
-use super::{BLOCKED_PAUSE, LONGEST_PAUSE, Machine, Outcome, Phase, Verdict, Word};
+use super::{
+    BLOCKED_RETRY_DELAY, EffectOutcome, MAX_BACKOFF, Phase, StateMachine, Verdict, VerdictCode,
+};
 use crate::{
     cycle::{
         blocker::{self, Blocker},
-        gate,
-        invariants::{MAX_APPLY_ORDERS, MAX_UNDO_ORDERS},
-        reason,
-        state::{Cause, Denied, Ended, Halting, Job, LastCycle, Purpose, Refused, Undone},
+        failure_reason, gate,
+        invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
+        state::{
+            CycleOutcome, DeniedPlan, FailureCause, HaltPolicy, Job, JobPurpose, LastCycle,
+            RefusedUpdate, RollbackResult,
+        },
     },
-    packages::choice::{Code, Objection},
+    packages::choice::{KeepBackCode, KeepBackReason},
     workloads::health::Evidence,
 };
 
 /// How long no cycle starts after an administrator has cancelled one.
-const CALLED_OFF_PAUSE: Duration = Duration::from_secs(3600);
+const DELAY_AFTER_CANCEL: Duration = Duration::from_secs(3600);
 /// How often a failing effect is attempted before the cycle aborts or continues without it.
-pub(super) const MAX_TRIES: u32 = 5;
+pub(super) const MAX_EFFECT_ATTEMPTS: u32 = 5;
 
-impl Machine<'_> {
-    pub(super) fn take_phase_outcome(&mut self, outcome: Outcome) {
+impl StateMachine<'_> {
+    pub(super) fn handle_phase_outcome(&mut self, outcome: EffectOutcome) {
         match self.state.phase.clone() {
-            Phase::Steady | Phase::Running { .. } => self.ignore("no effect is running in this phase"),
-            Phase::Probing { job } => self.probed(job, outcome),
-            Phase::Queued { job } => self.slot(job, outcome),
-            Phase::Leaving => self.left(outcome),
-            Phase::Preflight { job } => self.preflight(job, outcome),
-            Phase::Draining { job } => self.drained(job, outcome),
-            Phase::Recording { job } => self.recorded(job, outcome),
-            Phase::Applying { job, orders } => self.applied(job, orders, outcome),
-            Phase::Deciding { job } => self.decided(job, outcome),
-            Phase::Rebooting { job, requests, .. } => self.reboot_answered(job, requests, outcome),
-            Phase::Restoring { job } => self.restored(job, outcome),
-            Phase::Verifying { job, healthy_since, .. } => {
-                self.verified(job, healthy_since, outcome);
+            Phase::Steady | Phase::Running { .. } => {
+                self.ignore_event("no effect is running in this phase")
             }
-            Phase::Confirming { job } => self.confirmed(job, outcome),
-            Phase::Returning { job, ended } => self.undrained(job, ended, outcome),
-            Phase::Releasing { job, ended } => self.released(&job, ended, outcome),
-            Phase::Undoing { job, orders, .. } => self.undo_answered(job, orders, outcome),
-            Phase::Failed { job, cause, .. } => self.failed_answered(job, cause, outcome),
+            Phase::Probing { job } => self.handle_probe_outcome(job, outcome),
+            Phase::Queued { job } => self.handle_acquire_outcome(job, outcome),
+            Phase::Leaving => self.handle_leave_queue_outcome(outcome),
+            Phase::Preflight { job } => self.handle_preflight_outcome(job, outcome),
+            Phase::Draining { job } => self.handle_drain_outcome(job, outcome),
+            Phase::Recording { job } => self.handle_record_outcome(job, outcome),
+            Phase::Applying { job, attempts: orders } => {
+                self.handle_apply_outcome(job, orders, outcome)
+            }
+            Phase::Deciding { job } => self.handle_reboot_evidence(job, outcome),
+            Phase::Rebooting { job, requests, .. } => {
+                self.handle_reboot_outcome(job, requests, outcome)
+            }
+            Phase::Restoring { job } => self.handle_restore_outcome(job, outcome),
+            Phase::Verifying { job, healthy_since, .. } => {
+                self.handle_verify_outcome(job, healthy_since, outcome);
+            }
+            Phase::Confirming { job } => self.handle_confirm_outcome(job, outcome),
+            Phase::Returning { job, ended } => self.handle_undrain_outcome(job, ended, outcome),
+            Phase::Releasing { job, ended } => self.handle_release_outcome(&job, ended, outcome),
+            Phase::Undoing { job, attempts: orders, .. } => {
+                self.handle_rollback_outcome(job, orders, outcome)
+            }
+            Phase::Failed { job, cause, .. } => {
+                self.handle_outcome_while_failed(job, cause, outcome)
+            }
         }
     }
 
-    fn probed(&mut self, job: Job, outcome: Outcome) {
-        self.drop_refused(&job, &outcome);
+    fn handle_probe_outcome(&mut self, job: Job, outcome: EffectOutcome) {
+        self.drop_refused_work(&job, &outcome);
         // etcd's quorum matters only once the slot is held. Until then, another node may be down
         // for its own update.
         let outcome = match outcome {
-            Outcome::Probed { inhibitors, blockers, .. } => {
-                Outcome::Probed { inhibitors, quorum: Evidence::No, blockers }
+            EffectOutcome::Probed { inhibitors, blockers, .. } => {
+                EffectOutcome::Probed { inhibitors, quorum: Evidence::No, blockers }
             }
             other => other,
         };
-        match probe_verdict(&job, outcome) {
+        match check_probe_outcome(&job, outcome) {
             Ok(()) => {
                 // The blocker has cleared. Keep the hold-off after an aborted cycle, whose cause
                 // only shows once the node is drained.
-                if self.state.in_vain == 0 {
+                if self.state.aborted_cycles == 0 {
                     self.state.hold_off = None;
                 }
-                self.go(Phase::Queued { job });
+                self.enter_phase(Phase::Queued { job });
             }
             Err(why) => {
-                self.hold_off(BLOCKED_PAUSE, why);
-                self.go(Phase::Steady);
+                self.hold_off(BLOCKED_RETRY_DELAY, why);
+                self.enter_phase(Phase::Steady);
             }
         }
     }
 
-    fn slot(&mut self, job: Job, outcome: Outcome) {
+    fn handle_acquire_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
-            Outcome::SlotGranted => {
+            EffectOutcome::SlotGranted => {
                 // Recompute the job: a newer plan may have been staged while the node was queued.
-                let job = gate::wanted(&self.state, self.policy).unwrap_or(job);
+                let job = gate::pending_job(&self.state, self.policy).unwrap_or(job);
                 self.state.store.error = None;
-                self.go(Phase::Preflight { job });
+                self.enter_phase(Phase::Preflight { job });
             }
-            Outcome::Failed(error) => {
-                self.hold_off(BLOCKED_PAUSE, Verdict::new(Word::LockStoreUnusable, error));
-                self.go(Phase::Leaving);
+            EffectOutcome::Failed(error) => {
+                self.hold_off(
+                    BLOCKED_RETRY_DELAY,
+                    Verdict::new(VerdictCode::LockStoreUnusable, error),
+                );
+                self.enter_phase(Phase::Leaving);
             }
-            other => self.confused(&other),
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
-    fn left(&mut self, outcome: Outcome) {
+    fn handle_leave_queue_outcome(&mut self, outcome: EffectOutcome) {
         match outcome {
-            Outcome::LeftQueue { held: false } => self.go(Phase::Steady),
-            Outcome::LeftQueue { held: true } => {
-                let job = gate::wanted(&self.state, self.policy).unwrap_or_default();
-                self.go(Phase::Releasing { job, ended: Ended::GaveBack });
+            EffectOutcome::LeftQueue { held: false } => self.enter_phase(Phase::Steady),
+            EffectOutcome::LeftQueue { held: true } => {
+                let job = gate::pending_job(&self.state, self.policy).unwrap_or_default();
+                self.enter_phase(Phase::Releasing { job, ended: CycleOutcome::Aborted });
             }
-            Outcome::Failed(error) => self.retry(error),
-            other => self.confused(&other),
+            EffectOutcome::Failed(error) => self.retry_effect(error),
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
-    fn preflight(&mut self, job: Job, outcome: Outcome) {
-        self.drop_refused(&job, &outcome);
-        let clear = probe_verdict(&job, outcome);
+    fn handle_preflight_outcome(&mut self, job: Job, outcome: EffectOutcome) {
+        self.drop_refused_work(&job, &outcome);
+        let probe_result = check_probe_outcome(&job, outcome);
         // A refusal by the gate needs no hold-off: `explain` evaluates the gate itself, so the
         // verdict disappears as soon as it no longer applies.
-        if clear.is_ok() && gate::may_wait(&self.state, self.policy, self.now, &job).is_ok() {
-            return self.go(Phase::Draining { job });
+        if probe_result.is_ok()
+            && gate::may_stay_queued(&self.state, self.policy, self.now, &job).is_ok()
+        {
+            return self.enter_phase(Phase::Draining { job });
         }
-        if let Err(why) = clear {
-            self.hold_off(BLOCKED_PAUSE, why);
+        if let Err(why) = probe_result {
+            self.hold_off(BLOCKED_RETRY_DELAY, why);
         }
         // The node was never drained, so skip `Returning`.
-        self.go(Phase::Releasing { job, ended: Ended::GaveBack });
+        self.enter_phase(Phase::Releasing { job, ended: CycleOutcome::Aborted });
     }
 
-    fn drained(&mut self, job: Job, outcome: Outcome) {
+    fn handle_drain_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
             // A recovery cycle keeps the workload record from before the failure: a new record
             // would omit the workloads that are down.
-            Outcome::Drained if job.cures.is_some() => self.recorded(job, Outcome::Recorded),
-            Outcome::Drained => self.go(Phase::Recording { job }),
-            Outcome::HookFailed(why) => self.give_back(job, Verdict::new(Word::HookFailed, why)),
-            other => self.retry_or_give_back(job, Word::DrainFailed, other),
+            EffectOutcome::Drained if job.recovers_from.is_some() => {
+                self.handle_record_outcome(job, EffectOutcome::Recorded)
+            }
+            EffectOutcome::Drained => self.enter_phase(Phase::Recording { job }),
+            EffectOutcome::HookFailed(why) => {
+                self.abort_cycle(job, Verdict::new(VerdictCode::HookFailed, why))
+            }
+            other => self.retry_or_abort(job, VerdictCode::DrainFailed, other),
         }
     }
 
-    fn recorded(&mut self, job: Job, outcome: Outcome) {
+    fn handle_record_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
-            Outcome::Recorded if job.caller().is_some() => self.go(Phase::Running { job }),
-            Outcome::Recorded if job.is_rollback() => self.begin_rollback(job),
-            Outcome::Recorded if job.at_boot => self.boot_to_apply(job),
-            Outcome::Recorded if job.plan.is_some() => self.go(Phase::Applying { job, orders: 0 }),
-            Outcome::Recorded => self.go(Phase::Deciding { job }),
-            other => self.retry_or_give_back(job, Word::RecordFailed, other),
+            EffectOutcome::Recorded if job.caller().is_some() => {
+                self.enter_phase(Phase::Running { job })
+            }
+            EffectOutcome::Recorded if job.is_rollback() => self.begin_rollback(job),
+            EffectOutcome::Recorded if job.at_boot => self.reboot_to_apply(job),
+            EffectOutcome::Recorded if job.plan.is_some() => {
+                self.enter_phase(Phase::Applying { job, attempts: 0 })
+            }
+            EffectOutcome::Recorded => self.enter_phase(Phase::Deciding { job }),
+            other => self.retry_or_abort(job, VerdictCode::RecordFailed, other),
         }
     }
 
     /// Starts the reboot into a boot that installs the plan. Nothing on the machine changes before
     /// that boot.
-    fn boot_to_apply(&mut self, job: Job) {
-        let often = gate::not_too_often(&self.state, self.now, &job);
-        match often.and_then(|()| gate::may_reboot(self.policy, self.now, &job)) {
+    fn reboot_to_apply(&mut self, job: Job) {
+        let rate_limit = gate::check_reboot_rate_limit(&self.state, self.now, &job);
+        match rate_limit.and_then(|()| gate::may_reboot(self.policy, self.now, &job)) {
             Ok(()) => {
                 let boot = self.state.boot_id.clone();
                 let reason = if job.is_image() {
@@ -150,115 +177,125 @@ impl Machine<'_> {
                     "updates to be installed while it boots"
                 };
                 let reasons = vec![reason.to_owned()];
-                self.go(Phase::Rebooting { job, boot, reasons, requests: 0 });
+                self.enter_phase(Phase::Rebooting { job, boot, reasons, requests: 0 });
             }
-            Err(why) => self.give_back(job, why),
+            Err(why) => self.abort_cycle(job, why),
         }
     }
 
     /// Aborts the cycle after the installation was refused without changes, for example because the
     /// staged files are damaged or apt is busy. The plan will be staged again.
-    pub(super) fn stage_anew(&mut self, job: Job, reason: String) {
-        self.refused(&job, &reason);
-        self.forget_stage();
-        self.give_back(job, Verdict::new(Word::ApplyRefused, reason));
+    pub(super) fn abort_and_restage(&mut self, job: Job, reason: String) {
+        self.record_refusal(&job, &reason);
+        self.discard_staged_plan();
+        self.abort_cycle(job, Verdict::new(VerdictCode::ApplyRefused, reason));
     }
 
     /// Handles an installation during boot that was refused. No package changed, but the node has
     /// rebooted, so its workloads must still be restored and verified.
-    fn booted_in_vain(&mut self, job: Job, reason: String) {
-        self.refused(&job, &reason);
-        self.forget_stage();
-        self.hold_off_after_vain(Verdict::new(Word::ApplyRefused, reason));
-        let job = Job { purpose: Purpose::Update, plan: None, at_boot: false, ..job };
-        self.go(Phase::Restoring { job });
+    fn handle_refused_boot_install(&mut self, job: Job, reason: String) {
+        self.record_refusal(&job, &reason);
+        self.discard_staged_plan();
+        self.back_off_after_abort(Verdict::new(VerdictCode::ApplyRefused, reason));
+        let job = Job { purpose: JobPurpose::Update, plan: None, at_boot: false, ..job };
+        self.enter_phase(Phase::Restoring { job });
     }
 
     /// Drops a plan or rollback that the executor would refuse, so that it does not hold up other
     /// pending work such as a reboot. Refusals often persist until an administrator acts, so the
     /// delay before staging again grows with the age of the refusal.
-    fn drop_refused(&mut self, job: &Job, outcome: &Outcome) {
-        let Outcome::Probed { blockers, .. } = outcome else { return };
+    fn drop_refused_work(&mut self, job: &Job, outcome: &EffectOutcome) {
+        let EffectOutcome::Probed { blockers, .. } = outcome else { return };
         if let Some(reasons) = blocker::rollback_refusal(blockers) {
             return self.refuse_rollback(job, reasons.join("; "));
         }
-        let Some(reasons) = blockers.iter().find_map(Blocker::refuses_plan) else { return };
+        let Some(reasons) = blockers.iter().find_map(Blocker::plan_refusal) else { return };
         let why = reasons.join("; ");
-        self.refused(job, &why);
-        self.forget_stage();
+        self.record_refusal(job, &why);
+        self.discard_staged_plan();
         let since = self.state.refused.as_ref().map_or(self.now.wall, |refused| refused.since);
-        let lasts = Duration::try_from(self.now.wall.duration_since(since)).unwrap_or_default();
-        let pause = lasts.clamp(BLOCKED_PAUSE, LONGEST_PAUSE);
-        self.state.supply.next_check = self.now.mono.plus(pause);
+        let refusal_age =
+            Duration::try_from(self.now.wall.duration_since(since)).unwrap_or_default();
+        let pause = refusal_age.clamp(BLOCKED_RETRY_DELAY, MAX_BACKOFF);
+        self.state.preparation.next_check = self.now.mono.plus(pause);
     }
 
     /// Records why and since when the job's update has been refused. The staged plan may be
     /// discarded next, which would otherwise leave no trace of the pending update.
-    fn refused(&mut self, job: &Job, why: &str) {
+    fn record_refusal(&mut self, job: &Job, why: &str) {
         let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) else { return };
         let staged = self.state.staged.as_ref().filter(|staged| staged.plan.id == *plan);
         let before = self.state.refused.take();
         let since = before.as_ref().map_or(self.now.wall, |before| before.since);
         let packages = match staged {
-            Some(staged) => staged.plan.kept_back(&Objection::new(Code::Refused, why)),
+            Some(staged) => staged.plan.kept_back(&KeepBackReason::new(KeepBackCode::Refused, why)),
             None => before.map(|before| before.packages).unwrap_or_default(),
         };
-        self.state.refused = Some(Refused { why: why.to_owned(), since, packages });
+        self.state.refused = Some(RefusedUpdate { why: why.to_owned(), since, packages });
     }
 
     /// Discards the staged plan, which must not be installed as it is, and schedules an update
     /// check soon.
-    fn forget_stage(&mut self) {
+    fn discard_staged_plan(&mut self) {
         self.state.staged = None;
-        self.state.supply.next_check = self.now.mono.plus(BLOCKED_PAUSE);
+        self.state.preparation.next_check = self.now.mono.plus(BLOCKED_RETRY_DELAY);
     }
 
-    fn applied(&mut self, job: Job, orders: u32, outcome: Outcome) {
+    fn handle_apply_outcome(&mut self, job: Job, attempts: u32, outcome: EffectOutcome) {
         match outcome {
-            Outcome::Applied => {
-                self.state.in_vain = 0;
+            EffectOutcome::Applied => {
+                self.state.aborted_cycles = 0;
                 self.state.hold_off = None;
                 self.state.refused = None;
-                self.state.reboots.updated();
-                let job = Job { at_boot: false, cures: None, ..job };
+                self.state.reboots.reset_after_update();
+                let job = Job { at_boot: false, recovers_from: None, ..job };
                 // Skip the reboot decision for a trial image: a second reboot would abandon the
                 // image.
-                let next =
-                    if job.is_trial() { Phase::Restoring { job } } else { Phase::Deciding { job } };
-                self.go(next);
+                let next = if job.is_image_trial() {
+                    Phase::Restoring { job }
+                } else {
+                    Phase::Deciding { job }
+                };
+                self.enter_phase(next);
             }
-            Outcome::ApplyRefused(reason) if job.at_boot && orders <= 1 => {
-                self.booted_in_vain(job, reason);
+            EffectOutcome::ApplyRefused(reason) if job.at_boot && attempts <= 1 => {
+                self.handle_refused_boot_install(job, reason);
             }
-            Outcome::ApplyRefused(reason) if orders <= 1 => self.stage_anew(job, reason),
-            Outcome::PackagesFailed(reason) if self.can_undo(&job, Cause::Apply) => {
-                self.undo_alone(job, reason);
+            EffectOutcome::ApplyRefused(reason) if attempts <= 1 => {
+                self.abort_and_restage(job, reason)
             }
-            Outcome::ApplyRefused(reason)
-            | Outcome::ApplyFailed(reason)
-            | Outcome::PackagesFailed(reason) => self.fail(job, Cause::Apply, reason),
-            Outcome::Failed(error) if orders >= MAX_APPLY_ORDERS => {
-                self.fail(job, Cause::Apply, error);
+            EffectOutcome::PackagesFailed(reason)
+                if self.can_roll_back(&job, FailureCause::Apply) =>
+            {
+                self.roll_back_without_halt(job, reason);
             }
-            Outcome::Failed(error) => self.retry(error),
-            other if orders >= MAX_APPLY_ORDERS => {
-                let reason = format!("unexpected result of the installation: {}", other.word());
-                self.fail(job, Cause::Apply, reason);
+            EffectOutcome::ApplyRefused(reason)
+            | EffectOutcome::ApplyFailed(reason)
+            | EffectOutcome::PackagesFailed(reason) => {
+                self.fail_cycle(job, FailureCause::Apply, reason)
             }
-            other => self.confused(&other),
+            EffectOutcome::Failed(error) if attempts >= MAX_APPLY_ATTEMPTS => {
+                self.fail_cycle(job, FailureCause::Apply, error);
+            }
+            EffectOutcome::Failed(error) => self.retry_effect(error),
+            other if attempts >= MAX_APPLY_ATTEMPTS => {
+                let reason = format!("unexpected result of the installation: {}", other.name());
+                self.fail_cycle(job, FailureCause::Apply, reason);
+            }
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
     /// Fails an installation or rollback that reboots or power cuts have interrupted too often.
     /// Called only after a reboot: within the same boot the transaction may still be running, and
     /// reissuing the effect merely waits for its result.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn fail_if_attempts_exhausted(&mut self) {
         match self.state.phase.clone() {
-            Phase::Applying { job, orders } if orders >= MAX_APPLY_ORDERS => {
-                self.fail(job, Cause::Apply, format!("interrupted {orders} times"));
+            Phase::Applying { job, attempts: orders } if orders >= MAX_APPLY_ATTEMPTS => {
+                self.fail_cycle(job, FailureCause::Apply, format!("interrupted {orders} times"));
             }
-            Phase::Undoing { orders, .. } if orders >= MAX_UNDO_ORDERS => {
-                self.not_undone(&format!("interrupted {orders} times"));
+            Phase::Undoing { attempts: orders, .. } if orders >= MAX_ROLLBACK_ATTEMPTS => {
+                self.fail_rollback(&format!("interrupted {orders} times"));
             }
             _ => {}
         }
@@ -267,47 +304,55 @@ impl Machine<'_> {
     /// Returns whether the failed job can be rolled back automatically: it has a plan, no rollback
     /// was attempted yet, and no reboot is outstanding. An unconfirmed image is rolled back even if
     /// the policy disables rollbacks.
-    pub(super) fn can_undo(&self, job: &Job, cause: Cause) -> bool {
+    pub(super) fn can_roll_back(&self, job: &Job, cause: FailureCause) -> bool {
         (self.policy.roll_back || job.is_image())
             && job.plan.is_some()
-            && job.undone.is_none()
-            && cause != Cause::Reboot
+            && job.rollback_result.is_none()
+            && cause != FailureCause::Reboot
     }
 
-    fn undo_answered(&mut self, job: Job, orders: u32, outcome: Outcome) {
+    fn handle_rollback_outcome(&mut self, job: Job, attempts: u32, outcome: EffectOutcome) {
         match outcome {
-            Outcome::Undone { notes } => {
-                self.state.rollback_notes =
-                    notes.map(|text| Verdict::new(Word::RollbackNotes, text).since(self.now.wall));
-                self.state.reboots.updated();
-                if let Some((job, ..)) = self.after_undo(true) {
-                    self.go(Phase::Deciding { job });
+            EffectOutcome::RolledBack { notes } => {
+                self.state.rollback_notes = notes.map(|text| {
+                    Verdict::new(VerdictCode::RollbackNotes, text).since(self.now.wall)
+                });
+                self.state.reboots.reset_after_update();
+                if let Some((job, ..)) = self.record_rollback_result(true) {
+                    self.enter_phase(Phase::Deciding { job });
                 }
             }
             // Only a refusal of the first attempt proves that the machine is unchanged and has not
             // rebooted.
-            Outcome::UndoImpossible(why) if job.is_rollback() && orders <= 1 => {
+            EffectOutcome::RollbackImpossible(why) if job.is_rollback() && attempts <= 1 => {
                 self.refuse_rollback(&job, why);
-                self.go(Phase::Returning { job, ended: Ended::GaveBack });
+                self.enter_phase(Phase::Returning { job, ended: CycleOutcome::Aborted });
             }
-            Outcome::UndoImpossible(why) => {
-                self.not_undone(&format!("no rollback is possible: {why}"));
+            EffectOutcome::RollbackImpossible(why) => {
+                self.fail_rollback(&format!("no rollback is possible: {why}"));
             }
-            Outcome::UndoFailed(why) => self.not_undone(&why),
-            Outcome::Awaited(awaited) => self.wait_for(awaited),
-            Outcome::Verified(report) if self.looks_on() => self.look_on(report.awaited),
-            Outcome::Failed(error) if orders >= MAX_UNDO_ORDERS => self.not_undone(&error),
-            Outcome::Failed(error) => self.retry(error),
-            other if orders >= MAX_UNDO_ORDERS => {
-                self.not_undone(&format!("unexpected result of the rollback: {}", other.word()));
+            EffectOutcome::RollbackFailed(why) => self.fail_rollback(&why),
+            EffectOutcome::StillStarting(awaited) => self.postpone_for_startup(awaited),
+            EffectOutcome::Verified(report) if self.is_waiting_for_startup() => {
+                self.continue_startup_wait(report.awaited)
             }
-            other => self.confused(&other),
+            EffectOutcome::Failed(error) if attempts >= MAX_ROLLBACK_ATTEMPTS => {
+                self.fail_rollback(&error)
+            }
+            EffectOutcome::Failed(error) => self.retry_effect(error),
+            other if attempts >= MAX_ROLLBACK_ATTEMPTS => {
+                self.fail_rollback(&format!("unexpected result of the rollback: {}", other.name()));
+            }
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
     /// Stores the rollback's result in the job. Returns the job, the cause and reason of the
     /// original failure, and whether the group is halted; `None` outside the `Undoing` phase.
-    fn after_undo(&mut self, complete: bool) -> Option<(Job, Cause, String, bool)> {
+    fn record_rollback_result(
+        &mut self,
+        complete: bool,
+    ) -> Option<(Job, FailureCause, String, bool)> {
         let Phase::Undoing { mut job, cause, reason, halted, .. } = self.state.phase.clone() else {
             return None;
         };
@@ -316,25 +361,26 @@ impl Machine<'_> {
         }
         // Do not force a reboot if the administrator's reboot request has already been fulfilled.
         job.always_reboot &= self.state.request.is_some();
-        let halted = halted && (complete || job.halting == Halting::Always);
-        job.undone = Some(Undone { cause, reason: reason.clone(), complete, halted });
+        let halted = halted && (complete || job.halting == HaltPolicy::Always);
+        job.rollback_result =
+            Some(RollbackResult { cause, reason: reason.clone(), complete, halted });
         Some((job, cause, reason, halted))
     }
 
-    fn not_undone(&mut self, why: &str) {
-        if let Some((job, cause, reason, halted)) = self.after_undo(false) {
-            let reason = reason::followed_by(&reason, "not rolled back", why);
-            self.go(Phase::Failed { job, cause, reason, halted, healthy_since: None });
+    fn fail_rollback(&mut self, why: &str) {
+        if let Some((job, cause, reason, halted)) = self.record_rollback_result(false) {
+            let reason = failure_reason::join_reasons(&reason, "not rolled back", why);
+            self.enter_phase(Phase::Failed { job, cause, reason, halted, healthy_since: None });
         }
     }
 
     /// Ends the cycle of a healthy node. After a failure, the group must be halted before the lock
     /// slot is released, so a node whose halt is unpublished returns to `Failed` first.
-    pub(super) fn leave(&mut self, job: Job) {
-        let ended = match &job.undone {
-            Some(Undone { cause, reason, halted: false, .. }) => {
+    pub(super) fn return_to_service(&mut self, job: Job) {
+        let ended = match &job.rollback_result {
+            Some(RollbackResult { cause, reason, halted: false, .. }) => {
                 let (cause, reason) = (*cause, reason.clone());
-                return self.go(Phase::Failed {
+                return self.enter_phase(Phase::Failed {
                     job,
                     cause,
                     reason,
@@ -342,150 +388,161 @@ impl Machine<'_> {
                     healthy_since: None,
                 });
             }
-            Some(Undone { complete: true, .. }) => Ended::RolledBack,
-            Some(_) | None => Ended::Done,
+            Some(RollbackResult { complete: true, .. }) => CycleOutcome::RolledBack,
+            Some(_) | None => CycleOutcome::Done,
         };
-        self.go(Phase::Returning { job, ended });
+        self.enter_phase(Phase::Returning { job, ended });
     }
 
     /// Retries a failed undrain indefinitely: the node keeps its lock slot until it is back in
     /// service.
-    fn undrained(&mut self, job: Job, ended: Ended, outcome: Outcome) {
+    fn handle_undrain_outcome(&mut self, job: Job, ended: CycleOutcome, outcome: EffectOutcome) {
         match outcome {
-            Outcome::Undrained => self.go(Phase::Releasing { job, ended }),
-            Outcome::Failed(error) => self.retry(error),
-            other => self.confused(&other),
+            EffectOutcome::Undrained => self.enter_phase(Phase::Releasing { job, ended }),
+            EffectOutcome::Failed(error) => self.retry_effect(error),
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
-    fn released(&mut self, job: &Job, ended: Ended, outcome: Outcome) {
+    fn handle_release_outcome(&mut self, job: &Job, ended: CycleOutcome, outcome: EffectOutcome) {
         match outcome {
-            Outcome::Released => {
+            EffectOutcome::Released => {
                 // Discard the lock store snapshot, which still shows this node as a slot holder.
                 self.state.store.view = None;
-                if ended != Ended::GaveBack {
-                    self.finish(job);
+                if ended != CycleOutcome::Aborted {
+                    self.clear_completed_job(job);
                 }
                 self.state.last = Some(LastCycle {
                     ended,
                     at: self.now.wall,
                     plan: job.plan.clone(),
                     accepted: job.accepted.clone(),
-                    rehearsal: job.purpose == Purpose::Rehearsal
+                    rehearsal: job.purpose == JobPurpose::Rehearsal
                         && job.accepted.is_none()
-                        && ended == Ended::Done,
+                        && ended == CycleOutcome::Done,
                 });
-                self.go(Phase::Steady);
+                self.enter_phase(Phase::Steady);
             }
-            Outcome::Failed(error) => self.retry(error),
-            other => self.confused(&other),
+            EffectOutcome::Failed(error) => self.retry_effect(error),
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
-    fn finish(&mut self, job: &Job) {
+    fn clear_completed_job(&mut self, job: &Job) {
         if job.plan.is_some() && self.state.staged.as_ref().map(|s| &s.plan.id) == job.plan.as_ref()
         {
             self.state.staged = None;
         }
-        self.state.supply.offered = None;
+        self.state.preparation.offered = None;
         if job.plan.is_some() {
             // A refused rollback request concerned an earlier update, and is now obsolete.
             self.state.rollback.take_if(|request| !request.is_pending());
         }
-        if job.halting == Halting::IfRollbackFails && !job.is_rollback() {
+        if job.halting == HaltPolicy::IfRollbackFails && !job.is_rollback() {
             // Check again soon, to install the rest of the update without the packages that failed.
-            self.forget_stage();
+            self.discard_staged_plan();
         }
     }
 
     /// Handles `rebootctl cancel`: drops the administrator's pending requests, and aborts a cycle
     /// that has not changed anything yet.
     pub(super) fn cancel(&mut self) {
-        let why = |text| Verdict::new(Word::CalledOff, text);
-        if let Some(next) = self.state.phase.clone().called_off() {
+        let cancelled = |text| Verdict::new(VerdictCode::CalledOff, text);
+        if let Some(next) = self.state.phase.clone().into_cancelled() {
             self.hold_off(
-                CALLED_OFF_PAUSE,
-                why("cancelled by an administrator; no update starts for an hour"),
+                DELAY_AFTER_CANCEL,
+                cancelled("cancelled by an administrator; no update starts for an hour"),
             );
-            self.go(next);
-        } else if self.state.phase.held().is_some() && !self.end_lost_command() {
-            return self.ignore("the cycle has progressed too far to be cancelled");
+            self.enter_phase(next);
+        } else if self.state.phase.job_holding_slot().is_some() && !self.end_lost_command() {
+            return self.ignore_event("the cycle has progressed too far to be cancelled");
         } else if self.state.command.is_some() {
             // The waiting `rebootctl run` reads this verdict to learn why its request ended.
-            self.hold_off(BLOCKED_PAUSE, why("cancelled by an administrator"));
+            self.hold_off(BLOCKED_RETRY_DELAY, cancelled("cancelled by an administrator"));
         }
         self.state.request = None;
-        self.state.at_once = None;
+        self.state.immediate_apply_since = None;
         self.state.command = None;
         self.state.rollback = None;
     }
 
     /// Aborts a cycle that has drained the node but changed nothing. The node is undrained, and
     /// then releases its lock slot.
-    pub(super) fn give_back(&mut self, job: Job, why: Verdict) {
+    pub(super) fn abort_cycle(&mut self, job: Job, why: Verdict) {
         // A `rebootctl run` command is not retried; its caller receives the verdict instead.
         self.state.command = None;
-        self.refused(&job, &why.text);
-        self.hold_off_after_vain(why);
-        self.go(Phase::Returning { job, ended: Ended::GaveBack });
+        self.record_refusal(&job, &why.text);
+        self.back_off_after_abort(why);
+        self.enter_phase(Phase::Returning { job, ended: CycleOutcome::Aborted });
     }
 
-    fn retry_or_give_back(&mut self, job: Job, word: Word, outcome: Outcome) {
+    fn retry_or_abort(&mut self, job: Job, code: VerdictCode, outcome: EffectOutcome) {
         match outcome {
-            Outcome::Failed(error) if self.failures() < MAX_TRIES => self.retry(error),
-            Outcome::Failed(error) => self.give_back(job, Verdict::new(word, error)),
-            other => self.confused(&other),
+            EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
+                self.retry_effect(error)
+            }
+            EffectOutcome::Failed(error) => self.abort_cycle(job, Verdict::new(code, error)),
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
     /// Denies the job's plan and enters the `Failed` phase, in which the node keeps its lock slot
     /// and halts the group.
-    pub(super) fn fail(&mut self, mut job: Job, cause: Cause, reason: String) {
+    pub(super) fn fail_cycle(&mut self, mut job: Job, cause: FailureCause, reason: String) {
         // An overdue reboot may still happen and install the plan, so keep `at_boot` in that case.
-        job.at_boot &= cause == Cause::Reboot;
-        job.cures = None;
-        let (reason, halted) = match &mut job.undone {
+        job.at_boot &= cause == FailureCause::Reboot;
+        job.recovers_from = None;
+        let (reason, halted) = match &mut job.rollback_result {
             None => (reason, false),
             Some(undone) => {
                 // Store this in the job, so that an unpublished halt is still due after a reboot.
-                undone.halted &= job.halting == Halting::Always;
+                undone.halted &= job.halting == HaltPolicy::Always;
                 (
-                    reason::followed_by(&undone.reason, "failed after the rollback", &reason),
+                    failure_reason::join_reasons(
+                        &undone.reason,
+                        "failed after the rollback",
+                        &reason,
+                    ),
                     undone.halted,
                 )
             }
         };
-        self.deny(&job, &reason);
-        job.halting = Halting::Always;
-        self.go(Phase::Failed { job, cause, reason, halted, healthy_since: None });
+        self.deny_plan(&job, &reason);
+        job.halting = HaltPolicy::Always;
+        self.enter_phase(Phase::Failed { job, cause, reason, halted, healthy_since: None });
     }
 
-    pub(super) fn deny(&mut self, job: &Job, reason: &str) {
+    pub(super) fn deny_plan(&mut self, job: &Job, reason: &str) {
         // For a requested rollback, the executor denies the package versions instead.
         if let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) {
             self.state.refused = None;
-            let denied = Denied { reason: reason::limit(reason), at: self.now.wall };
+            let denied =
+                DeniedPlan { reason: failure_reason::limit_length(reason), at: self.now.wall };
             self.state.denied.insert(plan.clone(), denied);
         }
     }
 
     /// Handles an outcome that does not belong to the current phase's effect. The effect counts as
     /// not done, and is retried.
-    pub(super) fn confused(&mut self, outcome: &Outcome) {
-        let text = format!("unexpected result {} in phase {}", outcome.word(), self.state.phase.word());
-        self.ignore(&text);
-        self.retry(text);
+    pub(super) fn handle_unexpected_outcome(&mut self, outcome: &EffectOutcome) {
+        let text =
+            format!("unexpected result {} in phase {}", outcome.name(), self.state.phase.name());
+        self.ignore_event(&text);
+        self.retry_effect(text);
     }
 }
 
-fn probe_verdict(job: &Job, outcome: Outcome) -> Result<(), Verdict> {
+fn check_probe_outcome(job: &Job, outcome: EffectOutcome) -> Result<(), Verdict> {
     match outcome {
-        Outcome::Probed { inhibitors, quorum, blockers } => {
-            gate::clear(&inhibitors, &quorum)?;
-            blocker::clear(job, &blockers)
+        EffectOutcome::Probed { inhibitors, quorum, blockers } => {
+            gate::check_inhibitors_and_quorum(&inhibitors, &quorum)?;
+            blocker::check_blockers(job, &blockers)
         }
-        Outcome::HookFailed(why) => Err(Verdict::new(Word::HookFailed, why)),
-        Outcome::Failed(why) => Err(Verdict::new(Word::ProbeUnknown, why)),
-        other => Err(Verdict::new(Word::ProbeUnknown, format!("unexpected result of the check for blockers: {}", other.word()))),
+        EffectOutcome::HookFailed(why) => Err(Verdict::new(VerdictCode::HookFailed, why)),
+        EffectOutcome::Failed(why) => Err(Verdict::new(VerdictCode::ProbeUnknown, why)),
+        other => Err(Verdict::new(
+            VerdictCode::ProbeUnknown,
+            format!("unexpected result of the check for blockers: {}", other.name()),
+        )),
     }
 }

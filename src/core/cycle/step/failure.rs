@@ -1,50 +1,61 @@
 //! The transitions for a failed node: deciding whether the update caused the failure, recovering
 //! with a newer update, and `rebootctl accept`.
 
-use super::{Machine, failed};
+use super::{StateMachine, failed_phase};
 use crate::{
     cycle::{
-        gate, reason,
-        state::{Accepted, Cause, Failure, Halting, Job, Phase},
+        failure_reason, gate,
+        state::{Acceptance, FailedCycle, FailureCause, HaltPolicy, Job, Phase},
     },
     workloads::health::HealthReport,
 };
 
 /// The most bytes of a failure reason that may be spent on the evidence that links the failure to
 /// the update.
-const TIES_BYTES: usize = 180;
-const NOT_THE_CAUSE: &str = ". It also fails after a reboot with the previous packages, so the update is not the cause: it does not survive a reboot";
+const MAX_UPDATE_LINK_BYTES: usize = 180;
+const UPDATE_NOT_THE_CAUSE: &str = ". It also fails after a reboot with the previous packages, so the update is not the cause: it does not survive a reboot";
 
-impl Machine<'_> {
+impl StateMachine<'_> {
     /// Fails the cycle because the node did not become healthy in time. If the update was not the
     /// cause, its plan is allowed again.
-    pub(super) fn unhealthy(&mut self, mut job: Job, report: HealthReport) {
-        if !self.is_update_innocent(&job, &report.missing) {
-            let reason = health_reason(&report, "");
+    pub(super) fn fail_unhealthy(&mut self, mut job: Job, report: HealthReport) {
+        if !self.is_failure_unrelated_to_update(&job, &report.missing) {
+            let reason = health_failure_reason(&report, "");
             // A failure that names no workload cannot be compared with the failures after the
             // rollback.
             let all_named = report.failing.len() <= report.missing.len();
-            if job.undone.is_none() {
-                job.missing =
-                    if all_named && report.ties.is_empty() { report.missing } else { Vec::new() };
+            if job.rollback_result.is_none() {
+                job.missing = if all_named && report.suspect_packages.is_empty() {
+                    report.missing
+                } else {
+                    Vec::new()
+                };
             }
-            return self.fail(job, Cause::Health, reason);
+            return self.fail_cycle(job, FailureCause::Health, reason);
         }
         if let Some(plan) = &job.plan {
             self.state.denied.remove(plan);
         }
-        let reason = health_reason(&report, NOT_THE_CAUSE);
+        let reason = health_failure_reason(&report, UPDATE_NOT_THE_CAUSE);
         // Publish the halt again: the existing one still blames the update.
         let halted = false;
-        self.go(Phase::Failed { job, cause: Cause::Health, reason, halted, healthy_since: None });
+        self.enter_phase(Phase::Failed {
+            job,
+            cause: FailureCause::Health,
+            reason,
+            halted,
+            healthy_since: None,
+        });
     }
 
     /// Returns whether every workload that was down after the update is also down in a fresh boot
     /// after an exact rollback. Without that boot, the failure could be a leftover of the update.
-    fn is_update_innocent(&self, job: &Job, missing: &[String]) -> bool {
+    fn is_failure_unrelated_to_update(&self, job: &Job, missing: &[String]) -> bool {
         // A rollback resets the reboot history, so any recorded reboot came after the rollback.
         let rebooted = self.state.reboots.last.is_some();
-        job.undone.as_ref().is_some_and(|undone| undone.complete && undone.cause == Cause::Health)
+        job.rollback_result
+            .as_ref()
+            .is_some_and(|undone| undone.complete && undone.cause == FailureCause::Health)
             && self.state.rollback_notes.is_none()
             && rebooted
             && !job.missing.is_empty()
@@ -54,28 +65,43 @@ impl Machine<'_> {
     /// Rolls back after a failure that is confined to specific packages. The group is not halted,
     /// because the next plan leaves those packages out. The entire plan is rolled back, because it
     /// was meant to be installed as a unit.
-    pub(super) fn undo_alone(&mut self, job: Job, reason: String) {
-        self.deny(&job, &reason);
-        let job = Job { at_boot: false, cures: None, halting: Halting::IfRollbackFails, ..job };
-        self.go(Phase::Undoing { job, cause: Cause::Apply, reason, halted: true, orders: 0 });
+    pub(super) fn roll_back_without_halt(&mut self, job: Job, reason: String) {
+        self.deny_plan(&job, &reason);
+        let job = Job {
+            at_boot: false,
+            recovers_from: None,
+            halting: HaltPolicy::IfRollbackFails,
+            ..job
+        };
+        self.enter_phase(Phase::Undoing {
+            job,
+            cause: FailureCause::Apply,
+            reason,
+            halted: true,
+            attempts: 0,
+        });
     }
 
     /// Handles `rebootctl accept`: an administrator accepts the node despite its failures, and the
     /// cycle goes on to confirm.
-    pub(super) fn accept(&mut self, accepted: Accepted) {
+    pub(super) fn accept_failures(&mut self, accepted: Acceptance) {
         let mut job = match self.state.phase.clone() {
-            Phase::Failed { cause: Cause::Reboot, .. } => {
-                return self.ignore(
+            Phase::Failed { cause: FailureCause::Reboot, .. } => {
+                return self.ignore_event(
                     "a requested reboot has not happened yet, but still might: reboot this machine manually (`systemctl reboot`)",
                 );
             }
             Phase::Verifying { job, .. } | Phase::Failed { job, .. } => job,
-            phase if phase.held().is_some() => {
-                return self.ignore(
+            phase if phase.job_holding_slot().is_some() => {
+                return self.ignore_event(
                     "a cycle is in progress, and no failure has been found yet: see `rebootctl explain`",
                 );
             }
-            _ => return self.ignore("nothing to accept: no update or reboot has failed on this machine"),
+            _ => {
+                return self.ignore_event(
+                    "nothing to accept: no update or reboot has failed on this machine",
+                );
+            }
         };
         if accepted.allow
             && let Some(plan) = &job.plan
@@ -83,48 +109,55 @@ impl Machine<'_> {
             self.state.denied.remove(plan);
         }
         // An accepted failure must not halt the group, so mark the halt as done.
-        if let Some(undone) = &mut job.undone {
+        if let Some(undone) = &mut job.rollback_result {
             undone.halted = true;
         }
         job.accepted = Some(accepted);
-        self.go(Phase::Confirming { job });
+        self.enter_phase(Phase::Confirming { job });
     }
 
     /// Starts installing a newer update on a failed node once an administrator has resumed the
     /// group. The node skips the queue, because it still holds its lock slot and is out of service.
-    pub(super) fn cure(&mut self) {
+    pub(super) fn start_recovery(&mut self) {
         let Phase::Failed { job, cause, reason, .. } = &self.state.phase else { return };
         if !self.state.may_check() || !gate::is_resumed(&self.state) {
             return;
         }
-        let next = gate::cure(&self.state, self.policy, job);
-        let may = |next: &Job| gate::may_begin(&self.state, self.policy, self.now, next).is_ok();
-        if let Some(next) = next.filter(may) {
-            let failed = Job { cures: None, ..job.clone() };
-            let failure = Failure { job: failed, cause: *cause, reason: reason.clone() };
-            let job = Job { cures: Some(Box::new(failure)), ..next };
-            self.go(Phase::Preflight { job });
+        let next = gate::recovery_job(&self.state, self.policy, job);
+        let may_begin =
+            |next: &Job| gate::may_begin(&self.state, self.policy, self.now, next).is_ok();
+        if let Some(next) = next.filter(may_begin) {
+            let failed = Job { recovers_from: None, ..job.clone() };
+            let failure = FailedCycle { job: failed, cause: *cause, reason: reason.clone() };
+            let job = Job { recovers_from: Some(Box::new(failure)), ..next };
+            self.enter_phase(Phase::Preflight { job });
         }
     }
 }
 
 /// Builds the reason for a failed health verification: the first failures, their links to the
 /// update, the command that shows the first unit's log, and the `conclusion`.
-fn health_reason(report: &HealthReport, conclusion: &str) -> String {
-    let ties = (!report.ties.is_empty()).then(|| reason::list(&report.ties, TIES_BYTES));
+fn health_failure_reason(report: &HealthReport, conclusion: &str) -> String {
+    let ties = (!report.suspect_packages.is_empty())
+        .then(|| failure_reason::join_sentences(&report.suspect_packages, MAX_UPDATE_LINK_BYTES));
     let log = report.missing_units().next().map(|unit| format!("log: journalctl -u {unit}"));
     let end =
         ties.iter().chain(&log).flat_map(|clause| ["; ", clause]).collect::<String>() + conclusion;
-    reason::list(&report.failing, reason::MAX_BYTES.saturating_sub(end.len())) + &end
+    failure_reason::join_sentences(
+        &report.failing,
+        failure_reason::MAX_BYTES.saturating_sub(end.len()),
+    ) + &end
 }
 
 /// Sends a recovery cycle that a reboot interrupted before it changed anything back to the `Failed`
 /// phase. Returns any other phase unchanged.
-pub(crate) fn interrupted(phase: Phase) -> Phase {
+pub(crate) fn restore_failure_if_recovery_interrupted(phase: Phase) -> Phase {
     match phase {
-        Phase::Preflight { job: Job { cures: Some(failure), .. } }
-        | Phase::Draining { job: Job { cures: Some(failure), .. } }
-        | Phase::Recording { job: Job { cures: Some(failure), .. } } => failed(*failure),
+        Phase::Preflight { job: Job { recovers_from: Some(failure), .. } }
+        | Phase::Draining { job: Job { recovers_from: Some(failure), .. } }
+        | Phase::Recording { job: Job { recovers_from: Some(failure), .. } } => {
+            failed_phase(*failure)
+        }
         phase => phase,
     }
 }

@@ -4,32 +4,35 @@
 
 mod command;
 mod cycle;
-mod duty;
+mod dispatch;
 pub(crate) mod failure;
+mod preparation;
 mod reboot;
 mod rollback;
-mod supply;
 mod verify;
 
 use std::time::Duration;
 
 use super::{
     effect::{Effect, EffectId},
-    event::{Ask, Event, Outcome},
+    event::{AdminRequest, EffectOutcome, Event},
     gate,
-    patience::Patience,
     policy::Policy,
-    state::{Ended, Failure, HoldOff, Job, Phase, Request, State, SupplyTask, Task},
-    verdict::{Verdict, Word},
+    startup_wait::StartupWait,
+    state::{
+        CycleOutcome, FailedCycle, HoldOff, Job, Phase, PhaseTask, PreparationTask, RebootRequest,
+        State,
+    },
+    verdict::{Verdict, VerdictCode},
 };
-use crate::time::{Mono, Now, backoff};
+use crate::time::{MonotonicTime, Now, backoff};
 
 /// How long to wait before probing again after a blocker was found.
-const BLOCKED_PAUSE: Duration = Duration::from_secs(30);
+const BLOCKED_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The longest back-off after repeatedly aborted cycles or refused plans.
-const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 /// The count of aborted cycles saturates here, because the back-off has reached its maximum.
-const MOST_IN_VAIN: u32 = 8;
+const MAX_COUNTED_ABORTS: u32 = 8;
 
 /// The result of one transition of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,8 +48,8 @@ pub struct Step {
 /// Applies one event to `state`, and returns the new state and the effects to run.
 #[must_use]
 pub fn step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
-    let mut machine = Machine::new(state.clone(), policy, now);
-    machine.take(event);
+    let mut machine = StateMachine::new(state.clone(), policy, now);
+    machine.handle_event(event);
     machine.advance();
     machine.into_step()
 }
@@ -54,14 +57,14 @@ pub fn step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
 /// Returns the latest time at which the agent must wake up without an event. It is derived from the
 /// state, so that a crash cannot lose a timer.
 #[must_use]
-pub fn next_wakeup(state: &State, now: Now) -> Mono {
+pub fn next_wakeup(state: &State, now: Now) -> MonotonicTime {
     // Maintenance windows follow the wall clock, which may jump, so wake up at least once a minute.
     let mut next = now.mono.plus(Duration::from_secs(60));
-    if let Task::Later { at, .. } = state.task {
+    if let PhaseTask::Later { at, .. } = state.task {
         next = next.min(at);
     }
-    if state.supply.task == SupplyTask::Idle && state.may_check() {
-        next = next.min(state.supply.next_check);
+    if state.preparation.task == PreparationTask::Idle && state.may_check() {
+        next = next.min(state.preparation.next_check);
     }
     if let Some(hold_off) = state.hold_off.as_ref().filter(|h| h.until > now.mono) {
         next = next.min(hold_off.until);
@@ -70,7 +73,7 @@ pub fn next_wakeup(state: &State, now: Now) -> Mono {
 }
 
 /// The working context of one step: the state being modified, and the effects collected so far.
-pub(crate) struct Machine<'a> {
+pub(crate) struct StateMachine<'a> {
     pub(crate) state: State,
     pub(crate) policy: &'a Policy,
     pub(crate) now: Now,
@@ -78,7 +81,7 @@ pub(crate) struct Machine<'a> {
     ignored: Option<String>,
 }
 
-impl<'a> Machine<'a> {
+impl<'a> StateMachine<'a> {
     pub(crate) fn new(state: State, policy: &'a Policy, now: Now) -> Self {
         Self { state, policy, now, effects: Vec::new(), ignored: None }
     }
@@ -87,15 +90,15 @@ impl<'a> Machine<'a> {
         Step { state: self.state, effects: self.effects, ignored: self.ignored }
     }
 
-    fn take(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Tick => {}
-            Event::PolicyChanged => self.hasten_check(),
+            Event::PolicyChanged => self.reschedule_check_for_new_policy(),
             Event::Store(Ok(view)) => {
                 self.state.outage = self
                     .state
                     .outage
-                    .and_then(|outage| outage.after_look(&view, &self.policy.node));
+                    .and_then(|outage| outage.confirm_against_lock(&view, &self.policy.node));
                 self.state.store.view = Some(view);
                 self.state.store.at = Some(self.now.wall);
                 self.state.store.error = None;
@@ -105,96 +108,99 @@ impl<'a> Machine<'a> {
                     self.state.store.error.as_ref().map_or(self.now.wall, |(_, since)| *since);
                 self.state.store.error = Some((text, since));
             }
-            Event::Ask(ask) => self.take_ask(ask),
+            Event::Admin(request) => self.handle_admin_request(request),
             // A rollback relies on its plan being denied, so the denial must stay until the cycle
             // ends.
-            Event::Allow(_) if self.state.phase.held().is_some() => {
-                self.ignore("a cycle is in progress: run `rebootctl allow` again when it has ended");
+            Event::Allow(_) if self.state.phase.job_holding_slot().is_some() => {
+                self.ignore_event(
+                    "a cycle is in progress: run `rebootctl allow` again when it has ended",
+                );
             }
             Event::Allow(plan) => {
                 self.state.denied.remove(&plan);
             }
             Event::RollBack(request) => self.request_rollback(request),
-            Event::Accept(accepted) => self.accept(accepted),
-            Event::Command(news) => self.take_command(news),
-            Event::Packages(seen) => self.take_packages(&seen),
-            Event::Done { id, outcome } => self.take_outcome(id, outcome),
+            Event::Accept(accepted) => self.accept_failures(accepted),
+            Event::Command(command_event) => self.handle_command_event(command_event),
+            Event::Packages(scan) => self.handle_package_scan(&scan),
+            Event::Done { id, outcome } => self.handle_outcome(id, outcome),
         }
     }
 
-    fn take_ask(&mut self, ask: Ask) {
-        match ask {
+    fn handle_admin_request(&mut self, request: AdminRequest) {
+        match request {
             // The requested check starts once any running check, staging or cycle has ended.
-            Ask::Check => {
-                self.state.supply.requested = true;
-                self.try_again_now();
+            AdminRequest::Check => {
+                self.state.preparation.requested = true;
+                self.clear_backoff();
             }
-            Ask::Reboot { .. } | Ask::Rehearse { .. } if !self.policy.act => self.ignore(
+            AdminRequest::Reboot { .. } | AdminRequest::Rehearse { .. } if !self.policy.may_act => self.ignore_event(
                 "strategy is \"off\", so lockkeeper never reboots this machine: set another strategy, \
                  or use `systemctl reboot`",
             ),
-            Ask::Apply if !self.policy.act => self.ignore(
+            AdminRequest::Apply if !self.policy.may_act => self.ignore_event(
                 "strategy is \"off\", so lockkeeper never installs anything on this machine: set another \
                  strategy",
             ),
-            Ask::Apply if self.state.phase.held().is_some() => {
-                self.ignore("a cycle is in progress: see `rebootctl explain`");
+            AdminRequest::Apply if self.state.phase.job_holding_slot().is_some() => {
+                self.ignore_event("a cycle is in progress: see `rebootctl explain`");
             }
-            Ask::Apply if gate::pending_rollback(&self.state).is_some() => self.ignore(
+            AdminRequest::Apply if gate::pending_rollback(&self.state).is_some() => self.ignore_event(
                 "a rollback is requested: `rebootctl rollback --now` starts it, `rebootctl cancel` cancels it",
             ),
-            Ask::Apply if gate::wanted(&self.state, self.policy).is_none() => self.ignore(
+            AdminRequest::Apply if gate::pending_job(&self.state, self.policy).is_none() => self.ignore_event(
                 "there is nothing to install, and no reboot is pending: `rebootctl check` looks for updates",
             ),
-            Ask::Apply => {
-                self.state.at_once = Some(self.now.wall);
+            AdminRequest::Apply => {
+                self.state.immediate_apply_since = Some(self.now.wall);
                 self.state.hold_off = None;
-                self.state.in_vain = 0;
+                self.state.aborted_cycles = 0;
             }
-            Ask::Reboot { now } => self.request(now, false),
-            Ask::Rehearse { .. } if self.state.phase.held().is_some() => {
-                self.ignore("a cycle is in progress: request the rehearsal again when it has ended");
+            AdminRequest::Reboot { now } => self.request_reboot(now, false),
+            AdminRequest::Rehearse { .. } if self.state.phase.job_holding_slot().is_some() => {
+                self.ignore_event("a cycle is in progress: request the rehearsal again when it has ended");
             }
-            Ask::Rehearse { now } => self.request(now, true),
-            Ask::Cancel => self.cancel(),
+            AdminRequest::Rehearse { now } => self.request_reboot(now, true),
+            AdminRequest::Cancel => self.cancel(),
         }
     }
 
-    fn request(&mut self, now: bool, rehearsal: bool) {
-        self.state.request = Some(Request { at: self.now.wall, now, rehearsal });
+    fn request_reboot(&mut self, now: bool, rehearsal: bool) {
+        self.state.request = Some(RebootRequest { at: self.now.wall, now, rehearsal });
         self.state.hold_off = None;
-        self.state.in_vain = 0;
+        self.state.aborted_cycles = 0;
     }
 
-    fn take_outcome(&mut self, id: EffectId, outcome: Outcome) {
-        let supply = match &self.state.supply.task {
-            SupplyTask::Checking { id } | SupplyTask::Staging { id, .. } => Some(*id),
-            SupplyTask::Idle => None,
+    fn handle_outcome(&mut self, id: EffectId, outcome: EffectOutcome) {
+        let preparation_id = match &self.state.preparation.task {
+            PreparationTask::Checking { id } | PreparationTask::Staging { id, .. } => Some(*id),
+            PreparationTask::Idle => None,
         };
-        if supply == Some(id) {
-            self.take_supply_outcome(outcome);
-        } else if matches!(self.state.task, Task::Running { id: running, .. } if running == id) {
-            self.take_phase_outcome(outcome);
+        if preparation_id == Some(id) {
+            self.handle_preparation_outcome(outcome);
+        } else if matches!(self.state.task, PhaseTask::Running { id: running, .. } if running == id)
+        {
+            self.handle_phase_outcome(outcome);
         } else {
-            self.ignore("the result of this effect is no longer needed");
+            self.ignore_event("the result of this effect is no longer needed");
         }
     }
 
     /// Makes the transitions that need no event, and issues the effects that are due.
     pub(crate) fn advance(&mut self) {
-        self.advance_supply();
-        self.reconsider();
-        if let Task::Later { at, tries, since, .. } = self.state.task
+        self.start_check_if_due();
+        self.reevaluate_pending_work();
+        if let PhaseTask::Later { at, tries, since, .. } = self.state.task
             && at <= self.now.mono
         {
-            self.order_duty(tries, (tries > 0).then_some(since));
-        } else if self.state.task == Task::Due {
-            self.order_duty(0, None);
+            self.issue_phase_effect(tries, (tries > 0).then_some(since));
+        } else if self.state.task == PhaseTask::Due {
+            self.issue_phase_effect(0, None);
         }
     }
 
     /// Assigns the next id to `effect`, and adds it to this step's effects.
-    fn order(&mut self, effect: Effect) -> EffectId {
+    fn issue_effect(&mut self, effect: Effect) -> EffectId {
         let id = EffectId(self.state.next_effect);
         self.state.next_effect += 1;
         self.effects.push((id, effect));
@@ -204,43 +210,45 @@ impl<'a> Machine<'a> {
     /// Enters `phase` and marks its effect as due. If the phase holds a lock slot, any running
     /// check or staging is dropped: its result would be unreliable while the cycle changes the
     /// node.
-    fn go(&mut self, phase: Phase) {
-        let mut phase = or_what_it_was_to_cure(phase);
+    fn enter_phase(&mut self, phase: Phase) {
+        let mut phase = restore_failure_if_recovery_aborted(phase);
         if let Phase::Failed { reason, .. } | Phase::Undoing { reason, .. } = &mut phase {
-            *reason = super::reason::limit(reason);
+            *reason = super::failure_reason::limit_length(reason);
         }
-        if phase.held().is_some() {
-            self.state.supply.task = SupplyTask::Idle;
+        if phase.job_holding_slot().is_some() {
+            self.state.preparation.task = PreparationTask::Idle;
         }
         self.state.phase = phase;
         self.state.entered = self.now;
-        self.state.patience = Patience::default();
-        self.state.task = Task::Due;
+        self.state.startup_wait = StartupWait::default();
+        self.state.task = PhaseTask::Due;
     }
 
     /// Schedules the current phase's effect to run again after `delay`. `error` is the failure that
     /// caused the retry, or empty for a routine poll.
-    fn later(&mut self, delay: Duration, error: String) {
+    fn reschedule_effect(&mut self, delay: Duration, error: String) {
         let (tries, since) = match &self.state.task {
-            Task::Running { tries, since, .. } => (*tries, since.unwrap_or(self.now.wall)),
-            Task::Later { tries, since, .. } => (*tries, *since),
-            Task::Due => (0, self.now.wall),
+            PhaseTask::Running { tries, since, .. } => (*tries, since.unwrap_or(self.now.wall)),
+            PhaseTask::Later { tries, since, .. } => (*tries, *since),
+            PhaseTask::Due => (0, self.now.wall),
         };
         let tries = if error.is_empty() { 0 } else { tries.saturating_add(1) };
-        self.state.task = Task::Later { at: self.now.mono.plus(delay), tries, error, since };
+        self.state.task = PhaseTask::Later { at: self.now.mono.plus(delay), tries, error, since };
     }
 
     /// Returns how often the current effect has failed, including the failure just reported.
-    fn failures(&self) -> u32 {
+    fn failure_count(&self) -> u32 {
         match self.state.task {
-            Task::Running { tries, .. } | Task::Later { tries, .. } => tries.saturating_add(1),
-            Task::Due => 1,
+            PhaseTask::Running { tries, .. } | PhaseTask::Later { tries, .. } => {
+                tries.saturating_add(1)
+            }
+            PhaseTask::Due => 1,
         }
     }
 
     /// Schedules a retry of the current phase's effect with exponential back-off.
-    fn retry(&mut self, error: String) {
-        self.later(backoff(self.failures()), error);
+    fn retry_effect(&mut self, error: String) {
+        self.reschedule_effect(backoff(self.failure_count()), error);
     }
 
     /// Delays the next cycle by `delay`. If the previous attempt ended with the same verdict code,
@@ -258,11 +266,11 @@ impl<'a> Machine<'a> {
     /// Causes such as a failing drain or a health check that cannot run often persist until an
     /// administrator fixes them, and without back-off the node would be out of service half of the
     /// time.
-    fn hold_off_after_vain(&mut self, why: Verdict) {
-        let times = self.state.in_vain.saturating_add(1).min(MOST_IN_VAIN);
-        let delay = BLOCKED_PAUSE.saturating_mul(1 << (times - 1)).min(LONGEST_PAUSE);
-        self.state.in_vain = times;
-        if times == 1 {
+    fn back_off_after_abort(&mut self, why: Verdict) {
+        let aborts = self.state.aborted_cycles.saturating_add(1).min(MAX_COUNTED_ABORTS);
+        let delay = BLOCKED_RETRY_DELAY.saturating_mul(1 << (aborts - 1)).min(MAX_BACKOFF);
+        self.state.aborted_cycles = aborts;
+        if aborts == 1 {
             return self.hold_off(delay, why);
         }
         let text = format!(
@@ -276,31 +284,40 @@ impl<'a> Machine<'a> {
 
     /// Clears the back-off for a manual check. The pause after an administrator cancelled a cycle
     /// stays in force.
-    fn try_again_now(&mut self) {
-        if self.state.hold_off.as_ref().is_some_and(|hold_off| !hold_off.why.is(Word::CalledOff)) {
+    fn clear_backoff(&mut self) {
+        if self
+            .state
+            .hold_off
+            .as_ref()
+            .is_some_and(|hold_off| !hold_off.why.has_code(VerdictCode::CalledOff))
+        {
             self.state.hold_off = None;
         }
-        self.state.in_vain = 0;
+        self.state.aborted_cycles = 0;
     }
 
-    fn ignore(&mut self, reason: &str) {
+    fn ignore_event(&mut self, reason: &str) {
         self.ignored = Some(reason.to_owned());
     }
 }
 
 /// Sends a recovery cycle that was aborted before it changed anything back to the `Failed` phase,
 /// so that the node keeps its lock slot. Returns any other phase unchanged.
-pub(crate) fn or_what_it_was_to_cure(phase: Phase) -> Phase {
+pub(crate) fn restore_failure_if_recovery_aborted(phase: Phase) -> Phase {
     match phase {
-        Phase::Returning { job: Job { cures: Some(failure), .. }, ended: Ended::GaveBack }
-        | Phase::Releasing { job: Job { cures: Some(failure), .. }, ended: Ended::GaveBack } => {
-            failed(*failure)
+        Phase::Returning {
+            job: Job { recovers_from: Some(failure), .. },
+            ended: CycleOutcome::Aborted,
         }
+        | Phase::Releasing {
+            job: Job { recovers_from: Some(failure), .. },
+            ended: CycleOutcome::Aborted,
+        } => failed_phase(*failure),
         phase => phase,
     }
 }
 
-pub(crate) fn failed(failure: Failure) -> Phase {
-    let Failure { job, cause, reason } = failure;
+pub(crate) fn failed_phase(failure: FailedCycle) -> Phase {
+    let FailedCycle { job, cause, reason } = failure;
     Phase::Failed { job, cause, reason, halted: true, healthy_since: None }
 }

@@ -1,114 +1,128 @@
 //! The transitions of the `Deciding` and `Rebooting` phases: whether a reboot is needed and
 //! allowed, and what happens when the reboot request is accepted, refused or lost.
 
-use super::{BLOCKED_PAUSE, Machine, Outcome, Phase, Verdict, Word, cycle::MAX_TRIES};
+use super::{
+    BLOCKED_RETRY_DELAY, EffectOutcome, Phase, StateMachine, Verdict, VerdictCode,
+    cycle::MAX_EFFECT_ATTEMPTS,
+};
 use crate::{
     cycle::{
         gate,
         invariants::MAX_REBOOT_REQUESTS,
-        state::{Cause, Job},
+        state::{FailureCause, Job},
     },
-    reboot::reboots::answered,
+    reboot::rate_limit::already_rebooted_for,
     workloads::health::Evidence,
 };
 
-impl Machine<'_> {
-    pub(super) fn decided(&mut self, job: Job, outcome: Outcome) {
+impl StateMachine<'_> {
+    pub(super) fn handle_reboot_evidence(&mut self, job: Job, outcome: EffectOutcome) {
         let evidence = match outcome {
-            Outcome::EvidenceRead(evidence) => evidence,
-            Outcome::Failed(error) if self.failures() < MAX_TRIES => return self.retry(error),
-            Outcome::Failed(why) => Evidence::Unknown { why },
-            other => return self.confused(&other),
+            EffectOutcome::RebootEvidenceRead(evidence) => evidence,
+            EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
+                return self.retry_effect(error);
+            }
+            EffectOutcome::Failed(why) => Evidence::Unknown { why },
+            other => return self.handle_unexpected_outcome(&other),
         };
         if job.plan.is_none() {
-            self.state.repairs.made();
+            self.state.repairs.record_attempt();
         }
         // The last reboot was made for all of these reasons, and a later check found that it did
         // not clear them.
-        let useless = self.state.reboot_needed == evidence
-            && matches!(&evidence, Evidence::Yes { reasons } if answered(reasons, &self.state.rebooted_for));
+        let reboot_did_not_help = self.state.reboot_needed == evidence
+            && matches!(&evidence, Evidence::Yes { reasons } if already_rebooted_for(reasons, &self.state.rebooted_for));
         self.state.reboot_needed = evidence.clone();
         let reasons = match (evidence, job.always_reboot) {
             (Evidence::Yes { reasons }, true) => reasons,
-            (Evidence::Yes { reasons }, false) if !useless => reasons,
+            (Evidence::Yes { reasons }, false) if !reboot_did_not_help => reasons,
             (Evidence::No | Evidence::Unknown { .. }, true) => vec!["asked by an admin".to_owned()],
             (Evidence::Yes { .. } | Evidence::No | Evidence::Unknown { .. }, false) => {
-                return self.go(Phase::Restoring { job });
+                return self.enter_phase(Phase::Restoring { job });
             }
         };
-        let often = gate::not_too_often(&self.state, self.now, &job);
-        match often.and_then(|()| gate::may_reboot(self.policy, self.now, &job)) {
+        let rate_limit = gate::check_reboot_rate_limit(&self.state, self.now, &job);
+        match rate_limit.and_then(|()| gate::may_reboot(self.policy, self.now, &job)) {
             Ok(()) => {
                 let boot = self.state.boot_id.clone();
-                self.go(Phase::Rebooting { job, boot, reasons, requests: 0 });
+                self.enter_phase(Phase::Rebooting { job, boot, reasons, requests: 0 });
             }
             Err(why) => {
-                self.hold_off(BLOCKED_PAUSE, why);
-                self.go(Phase::Restoring { job });
+                self.hold_off(BLOCKED_RETRY_DELAY, why);
+                self.enter_phase(Phase::Restoring { job });
             }
         }
     }
 
-    pub(super) fn reboot_answered(&mut self, job: Job, requests: u32, outcome: Outcome) {
+    pub(super) fn handle_reboot_outcome(
+        &mut self,
+        job: Job,
+        requests: u32,
+        outcome: EffectOutcome,
+    ) {
         match outcome {
-            Outcome::RebootAccepted => self.later(self.policy.reboot_timeout, String::new()),
-            Outcome::Awaited(awaited) => self.wait_for(awaited),
-            Outcome::Verified(report) if self.looks_on() => self.look_on(report.awaited),
+            EffectOutcome::RebootAccepted => {
+                self.reschedule_effect(self.policy.reboot_timeout, String::new())
+            }
+            EffectOutcome::StillStarting(awaited) => self.postpone_for_startup(awaited),
+            EffectOutcome::Verified(report) if self.is_waiting_for_startup() => {
+                self.continue_startup_wait(report.awaited)
+            }
             // The only reboot request was refused, so no reboot can follow from it. The reboot
             // reasons or the administrator's request stay in the state, and trigger another cycle.
-            Outcome::ApplyRefused(why) if requests <= 1 && job.at_boot => {
-                self.stage_anew(job, why);
+            EffectOutcome::ApplyRefused(why) if requests <= 1 && job.at_boot => {
+                self.abort_and_restage(job, why);
             }
-            Outcome::RebootRefused(why) if requests <= 1 => {
-                self.not_rebooted(job, Verdict::new(Word::Inhibited, why));
+            EffectOutcome::RebootRefused(why) if requests <= 1 => {
+                self.continue_without_reboot(job, Verdict::new(VerdictCode::Inhibited, why));
             }
-            Outcome::HookFailed(why) if requests <= 1 => {
-                self.not_rebooted(job, Verdict::new(Word::HookFailed, why));
+            EffectOutcome::HookFailed(why) if requests <= 1 => {
+                self.continue_without_reboot(job, Verdict::new(VerdictCode::HookFailed, why));
             }
             // An earlier request may still cause a reboot. Retry slowly: attempts are limited, and
             // an inhibitor may be held for a long time.
-            Outcome::RebootRefused(error) | Outcome::HookFailed(error) => {
-                self.later(self.policy.reboot_timeout, error);
+            EffectOutcome::RebootRefused(error) | EffectOutcome::HookFailed(error) => {
+                self.reschedule_effect(self.policy.reboot_timeout, error);
             }
-            Outcome::ApplyRefused(error) if job.at_boot => {
-                self.later(self.policy.reboot_timeout, error);
+            EffectOutcome::ApplyRefused(error) if job.at_boot => {
+                self.reschedule_effect(self.policy.reboot_timeout, error);
             }
-            Outcome::Failed(error) => self.later(BLOCKED_PAUSE, error),
-            other => self.confused(&other),
+            EffectOutcome::Failed(error) => self.reschedule_effect(BLOCKED_RETRY_DELAY, error),
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
     /// Ends the cycle without its reboot. Workloads are still restored and verified first, unless
     /// the plan was to be installed during the boot and so nothing has changed.
-    fn not_rebooted(&mut self, job: Job, why: Verdict) {
+    fn continue_without_reboot(&mut self, job: Job, why: Verdict) {
         if job.at_boot {
-            return self.give_back(job, why);
+            return self.abort_cycle(job, why);
         }
-        self.hold_off_after_vain(why);
-        self.go(Phase::Restoring { job });
+        self.back_off_after_abort(why);
+        self.enter_phase(Phase::Restoring { job });
     }
 
     /// Fails, postpones or skips the reboot if the request limit is reached or the maintenance
     /// window has closed. Returns true if so; the caller must then not issue the reboot.
-    pub(super) fn reboot_must_wait(&mut self) -> bool {
+    pub(super) fn intercept_disallowed_reboot(&mut self) -> bool {
         let Phase::Rebooting { job, requests, .. } = self.state.phase.clone() else { return false };
         if requests >= MAX_REBOOT_REQUESTS {
             let reason = format!("the machine did not reboot after {requests} requests");
-            self.fail(job, Cause::Reboot, reason);
-            self.order_duty(0, None);
+            self.fail_cycle(job, FailureCause::Reboot, reason);
+            self.issue_phase_effect(0, None);
             return true;
         }
         // An earlier request may still be carried out, so keep the lock slot, and repeat the
         // request in the next window.
         match gate::may_reboot(self.policy, self.now, &job) {
             Err(why) if requests > 0 => {
-                self.later(BLOCKED_PAUSE, why.text);
+                self.reschedule_effect(BLOCKED_RETRY_DELAY, why.text);
                 true
             }
             // The window closed while the reboot was waiting for workloads to finish starting.
             Err(why) => {
-                self.not_rebooted(job, why);
-                self.order_duty(0, None);
+                self.continue_without_reboot(job, why);
+                self.issue_phase_effect(0, None);
                 true
             }
             Ok(()) => false,

@@ -1,42 +1,46 @@
 //! The transitions for a rollback that an administrator has requested with `rebootctl rollback`.
 
-use super::Machine;
+use super::StateMachine;
 use crate::{
     cycle::{
         rollback::RollbackRequest,
-        state::{Cause, Halting, Job, Phase},
+        state::{FailureCause, HaltPolicy, Job, Phase},
     },
-    window::Opening,
+    window::WindowStatus,
 };
 
-impl Machine<'_> {
+impl StateMachine<'_> {
     pub(super) fn request_rollback(&mut self, request: RollbackRequest) {
-        if !self.policy.act {
-            self.ignore(
+        if !self.policy.may_act {
+            self.ignore_event(
                 "strategy is \"off\", so lockkeeper never changes this machine's packages: set another \
                  strategy",
             );
-        } else if self.state.phase.held().is_some() {
-            self.ignore("a cycle is in progress: see `rebootctl explain`");
+        } else if self.state.phase.job_holding_slot().is_some() {
+            self.ignore_event("a cycle is in progress: see `rebootctl explain`");
         } else if !request.now && !self.window_opens_in_time(&request) {
-            self.ignore(&format!(
+            self.ignore_event(&format!(
                 "the saved packages expire at {:.0}, before the next maintenance window: add --now",
                 request.until
             ));
         } else {
             self.state.rollback = Some(request);
-            self.state.at_once = None;
+            self.state.immediate_apply_since = None;
             self.state.hold_off = None;
-            self.state.in_vain = 0;
+            self.state.aborted_cycles = 0;
         }
     }
 
     fn window_opens_in_time(&self, request: &RollbackRequest) -> bool {
-        match self.policy.schedule.at(self.now.wall, self.policy.place(request.plan.as_str())) {
-            Opening::Open { .. } => true,
-            Opening::OpenButWaiting { next, .. }
-            | Opening::Closed { next }
-            | Opening::Frozen { next, .. } => next.is_some_and(|next| next < request.until),
+        match self
+            .policy
+            .schedule
+            .status_at(self.now.wall, self.policy.spread_position(request.plan.as_str()))
+        {
+            WindowStatus::Open { .. } => true,
+            WindowStatus::OpenButWaiting { next, .. }
+            | WindowStatus::Closed { next }
+            | WindowStatus::Frozen { next, .. } => next.is_some_and(|next| next < request.until),
         }
     }
 
@@ -45,9 +49,16 @@ impl Machine<'_> {
         // The staged plan was resolved against the versions that the rollback is about to remove.
         self.state.staged = None;
         self.state.refused = None;
-        self.state.supply.requested = true;
-        let (reason, job) = (job.reason.clone(), Job { halting: Halting::IfRollbackFails, ..job });
-        self.go(Phase::Undoing { job, cause: Cause::Apply, reason, halted: true, orders: 0 });
+        self.state.preparation.requested = true;
+        let (reason, job) =
+            (job.reason.clone(), Job { halting: HaltPolicy::IfRollbackFails, ..job });
+        self.enter_phase(Phase::Undoing {
+            job,
+            cause: FailureCause::Apply,
+            reason,
+            halted: true,
+            attempts: 0,
+        });
     }
 
     /// Stores the executor's refusal for `rebootctl explain`, unless the administrator has

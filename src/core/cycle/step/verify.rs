@@ -3,152 +3,189 @@
 
 use std::time::Duration;
 
-use super::{Machine, Outcome, Phase, cycle::MAX_TRIES};
+use super::{EffectOutcome, Phase, StateMachine, cycle::MAX_EFFECT_ATTEMPTS};
 use crate::{
-    cycle::state::{Cause, Job, Task},
-    time::Mono,
-    workloads::health::{Awaited, HealthReport},
+    cycle::state::{FailureCause, Job, PhaseTask},
+    time::MonotonicTime,
+    workloads::health::{HealthReport, StartingWorkload},
 };
 
 /// The interval between health polls on a failed node. It must be shorter than the executor's idle
 /// timeout, because the executor tracks restart loops in memory from one poll to the next.
-const FAILED_POLL: Duration = Duration::from_secs(15);
+const FAILED_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-impl Machine<'_> {
-    pub(super) fn restored(&mut self, job: Job, outcome: Outcome) {
+impl StateMachine<'_> {
+    pub(super) fn handle_restore_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
-            Outcome::Failed(error) if self.failures() < MAX_TRIES => self.retry(error),
+            EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
+                self.retry_effect(error)
+            }
             // Continue even if restoring failed: verification reports any workload that is still
             // down.
-            Outcome::Restored(_) | Outcome::Failed(_) => {
-                self.go(Phase::Verifying { job, healthy_since: None, failing: Vec::new() });
+            EffectOutcome::Restored(_) | EffectOutcome::Failed(_) => {
+                self.enter_phase(Phase::Verifying {
+                    job,
+                    healthy_since: None,
+                    failing: Vec::new(),
+                });
             }
-            other => self.confused(&other),
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
-    pub(super) fn verified(&mut self, job: Job, healthy_since: Option<Mono>, outcome: Outcome) {
-        let report = match report(outcome) {
+    pub(super) fn handle_verify_outcome(
+        &mut self,
+        job: Job,
+        healthy_since: Option<MonotonicTime>,
+        outcome: EffectOutcome,
+    ) {
+        let report = match into_health_report(outcome) {
             Ok(report) => report,
-            Err(other) => return self.confused(&other),
+            Err(other) => return self.handle_unexpected_outcome(&other),
         };
         if job.accepted.is_some() {
-            return self.go(Phase::Confirming { job });
+            return self.enter_phase(Phase::Confirming { job });
         }
-        let (healthy, failing) = (report.healthy(), report.failing.clone());
-        self.state.patience.look(report.awaited.clone(), self.now.mono);
-        let used = self.state.patience.used(self.state.entered.mono, self.now.mono);
+        let (healthy, failing) = (report.is_healthy(), report.failing.clone());
+        self.state.startup_wait.record_poll(report.awaited.clone(), self.now.mono);
+        let elapsed =
+            self.state.startup_wait.elapsed_excluding_waits(self.state.entered.mono, self.now.mono);
         if healthy {
             let since = healthy_since.unwrap_or(self.now.mono);
             if self.now.mono.since(since) >= self.policy.verify_settle {
-                return self.go(Phase::Confirming { job });
+                return self.enter_phase(Phase::Confirming { job });
             }
             self.state.phase = Phase::Verifying { job, healthy_since: Some(since), failing };
-        } else if self.state.patience.awaited.is_empty() && used >= self.policy.verify_timeout {
-            return self.unhealthy(job, report);
+        } else if self.state.startup_wait.awaited.is_empty()
+            && elapsed >= self.policy.verify_timeout
+        {
+            return self.fail_unhealthy(job, report);
         } else {
             self.state.phase = Phase::Verifying { job, healthy_since: None, failing };
         }
-        self.later(self.poll(), String::new());
+        self.reschedule_effect(self.health_poll_interval(), String::new());
     }
 
-    pub(super) fn confirmed(&mut self, job: Job, outcome: Outcome) {
+    pub(super) fn handle_confirm_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
-            Outcome::Failed(error) if self.failures() < MAX_TRIES => self.retry(error),
+            EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
+                self.retry_effect(error)
+            }
             // The next boot would silently abandon an unconfirmed image, so fail the cycle.
-            Outcome::Failed(error) if job.is_trial() => {
-                self.fail(job, Cause::Health, format!("cannot confirm the new image: {error}"));
+            EffectOutcome::Failed(error) if job.is_image_trial() => {
+                self.fail_cycle(
+                    job,
+                    FailureCause::Health,
+                    format!("cannot confirm the new image: {error}"),
+                );
             }
             // The node is healthy, so a failure to clean up the staged files must not keep the
             // fleet waiting.
-            Outcome::Confirmed | Outcome::Failed(_) => self.leave(job),
-            other => self.confused(&other),
+            EffectOutcome::Confirmed | EffectOutcome::Failed(_) => self.return_to_service(job),
+            other => self.handle_unexpected_outcome(&other),
         }
     }
 
-    pub(super) fn failed_answered(&mut self, job: Job, cause: Cause, outcome: Outcome) {
+    pub(super) fn handle_outcome_while_failed(
+        &mut self,
+        job: Job,
+        cause: FailureCause,
+        outcome: EffectOutcome,
+    ) {
         let Phase::Failed { halted, healthy_since, reason, .. } = self.state.phase.clone() else {
             return;
         };
         if !halted {
             match outcome {
-                Outcome::Halted if self.can_undo(&job, cause) => {
-                    self.go(Phase::Undoing { job, cause, reason, halted: true, orders: 0 });
+                EffectOutcome::Halted if self.can_roll_back(&job, cause) => {
+                    self.enter_phase(Phase::Undoing {
+                        job,
+                        cause,
+                        reason,
+                        halted: true,
+                        attempts: 0,
+                    });
                 }
-                Outcome::Halted => self.halted(job, cause, reason),
+                EffectOutcome::Halted => self.record_halt_published(job, cause, reason),
                 // Roll back without waiting for the halt: the update may have broken an etcd member
                 // on this machine.
-                Outcome::Failed(_) if self.can_undo(&job, cause) => {
-                    self.go(Phase::Undoing { job, cause, reason, halted: false, orders: 0 });
+                EffectOutcome::Failed(_) if self.can_roll_back(&job, cause) => {
+                    self.enter_phase(Phase::Undoing {
+                        job,
+                        cause,
+                        reason,
+                        halted: false,
+                        attempts: 0,
+                    });
                 }
-                Outcome::Failed(error) => self.retry(error),
-                other => self.confused(&other),
+                EffectOutcome::Failed(error) => self.retry_effect(error),
+                other => self.handle_unexpected_outcome(&other),
             }
             return;
         }
-        let report = match report(outcome) {
+        let report = match into_health_report(outcome) {
             Ok(report) => report,
-            Err(other) => return self.confused(&other),
+            Err(other) => return self.handle_unexpected_outcome(&other),
         };
-        let since = report.healthy().then(|| healthy_since.unwrap_or(self.now.mono));
+        let since = report.is_healthy().then(|| healthy_since.unwrap_or(self.now.mono));
         let settled = since.is_some_and(|s| self.now.mono.since(s) >= self.policy.verify_settle);
         // Keep the lock slot while a requested reboot may still happen, even if the node is
         // healthy.
-        if settled && cause != Cause::Reboot {
-            return self.go(Phase::Confirming { job });
+        if settled && cause != FailureCause::Reboot {
+            return self.enter_phase(Phase::Confirming { job });
         }
-        self.state.patience.look(report.awaited, self.now.mono);
+        self.state.startup_wait.record_poll(report.awaited, self.now.mono);
         self.state.phase = Phase::Failed { job, cause, reason, halted, healthy_since: since };
-        self.later(FAILED_POLL, String::new());
+        self.reschedule_effect(FAILED_POLL_INTERVAL, String::new());
     }
 
     /// Postpones a rollback or reboot that would interrupt workloads that are still starting. The
     /// postponed attempt does not count toward the limit.
-    pub(super) fn wait_for(&mut self, awaited: Vec<Awaited>) {
-        if let Phase::Undoing { orders: ordered, .. } | Phase::Rebooting { requests: ordered, .. } =
+    pub(super) fn postpone_for_startup(&mut self, awaited: Vec<StartingWorkload>) {
+        if let Phase::Undoing { attempts: count, .. } | Phase::Rebooting { requests: count, .. } =
             &mut self.state.phase
         {
-            *ordered = ordered.saturating_sub(1);
+            *count = count.saturating_sub(1);
         }
-        self.look_on(awaited);
+        self.continue_startup_wait(awaited);
     }
 
     /// Returns whether a rollback or a reboot is waiting for workloads to finish starting.
-    pub(super) fn looks_on(&self) -> bool {
+    pub(super) fn is_waiting_for_startup(&self) -> bool {
         matches!(self.state.phase, Phase::Undoing { .. } | Phase::Rebooting { .. })
-            && !self.state.patience.awaited.is_empty()
+            && !self.state.startup_wait.awaited.is_empty()
     }
 
     /// Keeps polling while workloads are still starting. Once none is, the postponed rollback or
     /// reboot becomes due.
-    pub(super) fn look_on(&mut self, awaited: Vec<Awaited>) {
-        self.state.patience.look(awaited, self.now.mono);
-        if self.state.patience.awaited.is_empty() {
-            self.state.task = Task::Due;
+    pub(super) fn continue_startup_wait(&mut self, awaited: Vec<StartingWorkload>) {
+        self.state.startup_wait.record_poll(awaited, self.now.mono);
+        if self.state.startup_wait.awaited.is_empty() {
+            self.state.task = PhaseTask::Due;
         } else {
-            self.later(self.poll(), String::new());
+            self.reschedule_effect(self.health_poll_interval(), String::new());
         }
     }
 
     /// Records that the group's halt is published. From then on, the failed node only polls its
     /// health.
-    fn halted(&mut self, mut job: Job, cause: Cause, reason: String) {
-        if let Some(undone) = &mut job.undone {
+    fn record_halt_published(&mut self, mut job: Job, cause: FailureCause, reason: String) {
+        if let Some(undone) = &mut job.rollback_result {
             undone.halted = true;
         }
         // Discard the lock store snapshot, which may predate the halt.
         self.state.store.view = None;
         self.state.phase = Phase::Failed { job, cause, reason, halted: true, healthy_since: None };
-        self.later(FAILED_POLL, String::new());
+        self.reschedule_effect(FAILED_POLL_INTERVAL, String::new());
     }
 }
 
 /// Extracts the health report from the outcome of `Verify`. A failure to read the node's health
 /// counts as unhealthy.
-fn report(outcome: Outcome) -> Result<HealthReport, Box<Outcome>> {
+fn into_health_report(outcome: EffectOutcome) -> Result<HealthReport, Box<EffectOutcome>> {
     match outcome {
-        Outcome::Verified(report) => Ok(report),
-        Outcome::Failed(error) => Ok(HealthReport {
+        EffectOutcome::Verified(report) => Ok(report),
+        EffectOutcome::Failed(error) => Ok(HealthReport {
             failing: vec![format!("cannot check the machine's health: {error}")],
             ..HealthReport::default()
         }),

@@ -2,7 +2,7 @@
 //! records that the machines have published.
 
 mod durations;
-mod lane;
+mod group_simulation;
 mod waiters;
 
 use std::{
@@ -13,17 +13,17 @@ use std::{
 use jiff::Timestamp;
 use serde::Serialize;
 
-pub use self::durations::Basis;
+pub use self::durations::EstimateBasis;
 use self::{
-    durations::Durations,
-    lane::{Lane, NEVER},
-    waiters::{Waiter, waiters},
+    durations::DurationEstimates,
+    group_simulation::{GroupSimulation, NEVER},
+    waiters::{ForecastWaiter, collect_waiters},
 };
 use super::overview::Fleet;
 use crate::text;
 
 /// The note on assumptions that accompanies every forecast.
-pub(crate) const RESTS_ON: &str = "This forecast is based on what is staged now, each machine's windows, freezes and spread, the groups' slots, \
+pub(crate) const FORECAST_ASSUMPTIONS: &str = "This forecast is based on what is staged now, each machine's windows, freezes and spread, the groups' slots, \
     queues and settle times, and how long earlier updates took. New updates, blockers and failures will change it. \
     Machines that become ready at the same moment may swap places.";
 
@@ -35,20 +35,20 @@ pub struct Forecast {
     /// The end of the period that `outages` covers.
     pub until: Timestamp,
     /// The expected outages in order of their start; those in progress come first.
-    pub outages: Vec<Outage>,
+    pub outages: Vec<ExpectedOutage>,
     /// Number of further outages that begin after `until`.
     pub later: usize,
     /// When the last machine is expected back in service, including the outages after `until`.
     pub done: Option<Timestamp>,
     /// The machines whose outage cannot be predicted.
-    pub unknown: Vec<Unknown>,
+    pub unknown: Vec<UnpredictableMachine>,
     /// The note on the forecast's assumptions; always [`FORECAST_ASSUMPTIONS`].
     pub rests_on: &'static str,
 }
 
 /// A period in which one machine is expected to be out of service.
 #[derive(Clone, Debug, Serialize)]
-pub struct Outage {
+pub struct ExpectedOutage {
     /// Node id.
     pub node: String,
     /// Host name.
@@ -56,7 +56,8 @@ pub struct Outage {
     /// The groups in which the machine takes a lock slot.
     pub groups: Vec<String>,
     /// The names of the packages to update, or the reason for the reboot.
-    #[serde(rename = "what")] pub what: String,
+    #[serde(rename = "what")]
+    pub subject: String,
     /// When the machine takes its lock slot.
     pub from: Timestamp,
     /// When the machine releases its lock slot.
@@ -64,12 +65,12 @@ pub struct Outage {
     /// The outage is in progress: the machine already holds its lock slot.
     pub begun: bool,
     /// The source of the duration estimate.
-    pub basis: Basis,
+    pub basis: EstimateBasis,
 }
 
 /// A machine whose outage cannot be predicted.
 #[derive(Clone, Debug, Serialize)]
-pub struct Unknown {
+pub struct UnpredictableMachine {
     /// Node id.
     pub node: String,
     /// Host name.
@@ -78,11 +79,11 @@ pub struct Unknown {
     pub why: String,
 }
 
-impl Outage {
+impl ExpectedOutage {
     /// Formats the outage's duration and the source of the estimate, such as `7 min (as before)`.
     #[must_use]
-    pub fn length(&self) -> String {
-        format!("{} ({})", text::elapsed(self.from, self.to), self.basis.words())
+    pub fn duration_text(&self) -> String {
+        format!("{} ({})", text::elapsed(self.from, self.to), self.basis.description())
     }
 }
 
@@ -92,7 +93,7 @@ impl Forecast {
     pub fn summary(&self) -> String {
         let first = match self.outages.len() {
             0 => "No machine".to_owned(),
-            count => text::machines(count),
+            count => text::machine_count(count),
         };
         let later = if self.later == 0 {
             String::new()
@@ -109,13 +110,17 @@ impl Forecast {
     /// Returns one sentence for each reason why outages cannot be predicted, naming the affected
     /// machines.
     #[must_use]
-    pub fn doubts(&self) -> Vec<String> {
+    pub fn unpredictable_reasons(&self) -> Vec<String> {
         let mut reasons = BTreeMap::<&str, Vec<&str>>::new();
         for unknown in &self.unknown {
             reasons.entry(&unknown.why).or_default().push(&unknown.name);
         }
         let sentence = |(why, names)| {
-            format!("No forecast for {}: {}", text::some(names, 5), text::line(why, 400))
+            format!(
+                "No forecast for {}: {}",
+                text::abbreviated_list(names, 5),
+                text::truncated_line(why, 400)
+            )
         };
         reasons.into_iter().map(sentence).collect()
     }
@@ -125,59 +130,73 @@ impl Forecast {
 /// group.
 #[must_use]
 pub fn forecast(fleet: &Fleet, group: Option<&str>, now: Timestamp, until: Timestamp) -> Forecast {
-    let mut play = Play {
+    let mut simulation = FleetSimulation {
         fleet,
         group,
-        durations: Durations::of(fleet),
-        lanes: fleet.groups.iter().map(|(name, view)| (name.as_str(), Lane::new(view))).collect(),
-        found: Forecast {
+        durations: DurationEstimates::from_fleet(fleet),
+        groups: fleet
+            .groups
+            .iter()
+            .map(|(name, view)| (name.as_str(), GroupSimulation::new(view)))
+            .collect(),
+        forecast: Forecast {
             at: now,
             until,
             outages: Vec::new(),
             later: 0,
             done: None,
             unknown: Vec::new(),
-            rests_on: RESTS_ON,
+            rests_on: FORECAST_ASSUMPTIONS,
         },
     };
-    play.holders(now.as_second());
-    play.queue(&waiters(fleet), now.as_second());
-    play.found.outages.sort_by_key(|outage| (!outage.begun, outage.from));
-    play.found
+    simulation.simulate_holders(now.as_second());
+    simulation.simulate_queue(&collect_waiters(fleet), now.as_second());
+    simulation.forecast.outages.sort_by_key(|outage| (!outage.begun, outage.from));
+    simulation.forecast
 }
 
 /// The state of the simulation that produces a forecast.
-struct Play<'a> {
+struct FleetSimulation<'a> {
     fleet: &'a Fleet,
     group: Option<&'a str>,
-    durations: Durations<'a>,
-    lanes: BTreeMap<&'a str, Lane>,
-    found: Forecast,
+    durations: DurationEstimates<'a>,
+    groups: BTreeMap<&'a str, GroupSimulation>,
+    forecast: Forecast,
 }
 
-impl<'a> Play<'a> {
+impl<'a> FleetSimulation<'a> {
     /// Simulates the machines that already hold a lock slot, and the groups that are settling.
-    fn holders(&mut self, now: i64) {
+    fn simulate_holders(&mut self, now: i64) {
         for (group, _) in self.fleet.groups.iter().filter(|(_, view)| view.settling) {
-            self.lanes.entry(group).or_default().take(now, now, self.durations.group_settle(group));
+            self.groups.entry(group).or_default().occupy_slot(
+                now,
+                now,
+                self.durations.group_settle_secs(group),
+            );
         }
         for (node, (holder, groups)) in self.fleet.holders() {
             let machine = self.fleet.machines.get(node);
-            let wanted = machine.and_then(|machine| machine.report()?.wanted.as_ref());
-            let what = wanted.map_or(&holder.reason, |wanted| &wanted.what);
-            let waiter =
-                Waiter { node, name: &holder.name, what, groups, openings: &[], obstacle: None };
+            let wanted = machine.and_then(|machine| machine.report()?.pending_work.as_ref());
+            let what = wanted.map_or(&holder.reason, |wanted| &wanted.subject);
+            let waiter = ForecastWaiter {
+                node,
+                name: &holder.name,
+                subject: what,
+                groups,
+                openings: &[],
+                blocker: None,
+            };
             let stuck = [
                 (holder.overdue, "it is overdue"),
-                (holder.by_hand(), "an administrator has locked it"),
+                (holder.is_manual(), "an administrator has locked it"),
                 (
                     machine.is_some_and(|machine| machine.record.phase == "failed"),
                     "its update has failed",
                 ),
             ];
             if let Some((_, why)) = stuck.into_iter().find(|(is, _)| *is) {
-                self.take(&waiter, now, NEVER);
-                self.cannot_tell(&waiter, why);
+                self.occupy_slots(&waiter, now, NEVER);
+                self.add_unpredictable(&waiter, why);
             } else {
                 self.admit(&waiter, holder.since.as_second().min(now), true);
             }
@@ -186,32 +205,32 @@ impl<'a> Play<'a> {
 
     /// Simulates the waiting machines in first-come, first-served order. A machine whose window
     /// closes while it waits queues again in its next window.
-    fn queue(&mut self, waiters: &[Waiter<'a>], now: i64) {
+    fn simulate_queue(&mut self, waiters: &[ForecastWaiter<'a>], now: i64) {
         let mut ready: BinaryHeap<_> =
             (0..waiters.len()).map(|index| Reverse((now, index))).collect();
         while let Some(Reverse((at, index))) = ready.pop() {
             let waiter = &waiters[index];
-            let (None, Some((first, last))) = (&waiter.obstacle, waiter.opening(at)) else {
+            let (None, Some((first, last))) = (&waiter.blocker, waiter.next_opening(at)) else {
                 let why = waiter
-                    .obstacle
+                    .blocker
                     .as_deref()
                     .unwrap_or("no slot is free in the next windows; add slots or windows");
-                self.cannot_tell(waiter, why);
+                self.add_unpredictable(waiter, why);
                 continue;
             };
             if at < first {
                 ready.push(Reverse((first, index)));
                 continue;
             }
-            match self.turn(waiter, at) {
+            match self.earliest_admission(waiter, at) {
                 NEVER => {
-                    self.cannot_tell(waiter, &self.standstill(waiter));
+                    self.add_unpredictable(waiter, &self.blocked_reason(waiter));
                     // The machine stays at the head of all its queues, and blocks the machines
                     // behind it.
-                    self.take(waiter, NEVER, NEVER);
+                    self.occupy_slots(waiter, NEVER, NEVER);
                 }
                 turn if turn > last => ready.push(Reverse((
-                    waiter.opening(turn).map_or(turn, |(next, _)| next.max(last + 1)),
+                    waiter.next_opening(turn).map_or(turn, |(next, _)| next.max(last + 1)),
                     index,
                 ))),
                 turn => self.admit(waiter, turn, false),
@@ -220,10 +239,10 @@ impl<'a> Play<'a> {
     }
 
     /// Returns the earliest time from `at` on at which all of the waiter's groups admit it.
-    fn turn(&self, waiter: &Waiter<'_>, mut at: i64) -> i64 {
+    fn earliest_admission(&self, waiter: &ForecastWaiter<'_>, mut at: i64) -> i64 {
         loop {
-            let lanes = waiter.groups.iter().filter_map(|group| self.lanes.get(group));
-            let next = lanes.fold(at, |at, lane| lane.admits(at));
+            let lanes = waiter.groups.iter().filter_map(|group| self.groups.get(group));
+            let next = lanes.fold(at, |at, lane| lane.earliest_admission(at));
             if next == at {
                 return at;
             }
@@ -231,7 +250,7 @@ impl<'a> Play<'a> {
         }
     }
 
-    fn standstill(&self, waiter: &Waiter<'_>) -> String {
+    fn blocked_reason(&self, waiter: &ForecastWaiter<'_>) -> String {
         let halted = |group: &str| {
             self.fleet.groups.get(group).is_some_and(|view| view.slots.halt.is_some())
         };
@@ -241,43 +260,52 @@ impl<'a> Play<'a> {
         }
     }
 
-    fn admit(&mut self, waiter: &Waiter<'a>, from: i64, begun: bool) {
-        let (secs, basis) = self.durations.takes(waiter.node, &waiter.groups);
-        let to = from.saturating_add(secs.into()).max(self.found.at.as_second());
-        self.take(waiter, from, to);
-        if !self.shows(waiter) {
+    fn admit(&mut self, waiter: &ForecastWaiter<'a>, from: i64, begun: bool) {
+        let (secs, basis) = self.durations.estimate_cycle_secs(waiter.node, &waiter.groups);
+        let to = from.saturating_add(secs.into()).max(self.forecast.at.as_second());
+        self.occupy_slots(waiter, from, to);
+        if !self.matches_group_filter(waiter) {
             return;
         }
         let [from, to] =
             [from, to].map(|second| Timestamp::from_second(second).unwrap_or(Timestamp::MAX));
-        self.found.done = self.found.done.max(Some(to));
-        if from > self.found.until {
-            self.found.later += 1;
+        self.forecast.done = self.forecast.done.max(Some(to));
+        if from > self.forecast.until {
+            self.forecast.later += 1;
             return;
         }
-        let [node, name, what] = [waiter.node, waiter.name, waiter.what].map(str::to_owned);
+        let [node, name, what] = [waiter.node, waiter.name, waiter.subject].map(str::to_owned);
         let groups = waiter.groups.iter().map(|group| (*group).to_owned()).collect();
-        self.found.outages.push(Outage { node, name, groups, what, from, to, begun, basis });
+        self.forecast.outages.push(ExpectedOutage {
+            node,
+            name,
+            groups,
+            subject: what,
+            from,
+            to,
+            begun,
+            basis,
+        });
     }
 
-    fn take(&mut self, waiter: &Waiter<'a>, from: i64, back: i64) {
+    fn occupy_slots(&mut self, waiter: &ForecastWaiter<'a>, from: i64, back: i64) {
         for group in &waiter.groups {
-            self.lanes.entry(group).or_default().take(
+            self.groups.entry(group).or_default().occupy_slot(
                 from,
                 back,
-                self.durations.settle(waiter.node, group),
+                self.durations.settle_secs(waiter.node, group),
             );
         }
     }
 
-    fn cannot_tell(&mut self, waiter: &Waiter<'_>, why: &str) {
-        if self.shows(waiter) {
+    fn add_unpredictable(&mut self, waiter: &ForecastWaiter<'_>, why: &str) {
+        if self.matches_group_filter(waiter) {
             let [node, name, why] = [waiter.node, waiter.name, why].map(str::to_owned);
-            self.found.unknown.push(Unknown { node, name, why });
+            self.forecast.unknown.push(UnpredictableMachine { node, name, why });
         }
     }
 
-    fn shows(&self, waiter: &Waiter<'_>) -> bool {
+    fn matches_group_filter(&self, waiter: &ForecastWaiter<'_>) -> bool {
         self.group.is_none_or(|group| waiter.groups.is_empty() || waiter.groups.contains(&group))
     }
 }

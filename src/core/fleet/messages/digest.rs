@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use jiff::{Span, Timestamp, civil::Time, tz::TimeZone};
 
-use super::message::Message;
+use super::message::Notification;
 use crate::{
     fleet::{
-        attention::{DAY, troubles},
+        attention::{DAY, find_troubles},
         forecast::forecast,
         overview::Fleet,
     },
@@ -17,7 +17,7 @@ use crate::{
 
 /// The schedule on which digest notifications are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rhythm {
+pub struct DigestSchedule {
     /// Send the digest on Mondays rather than every day.
     pub weekly: bool,
     /// The local time of day at which the digest is sent.
@@ -26,7 +26,7 @@ pub struct Rhythm {
     pub always: bool,
 }
 
-impl Rhythm {
+impl DigestSchedule {
     /// Returns whether a digest has become due since the last one was sent at `last`.
     #[must_use]
     pub fn is_due(self, last: Timestamp, now: Timestamp, zone: &TimeZone) -> bool {
@@ -43,7 +43,7 @@ impl Rhythm {
 
 /// Whether to send a digest that has nothing to report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IfEmpty {
+pub enum EmptyDigestPolicy {
     Skip,
     /// Send a digest that says that there is nothing to report.
     Send,
@@ -52,31 +52,31 @@ pub enum IfEmpty {
 /// Builds the digest for the period from `since` to `now`. Returns `None` for an empty digest that
 /// should be skipped.
 #[must_use]
-pub fn digest(
+pub fn build_digest(
     fleet: &Fleet,
     since: Timestamp,
     now: Timestamp,
-    if_empty: IfEmpty,
-) -> Option<Message> {
-    let [mut needy, mut undone, mut updated, mut waiting] =
+    if_empty: EmptyDigestPolicy,
+) -> Option<Notification> {
+    let [mut needs_attention, mut rolled_back, mut updated, mut waiting] =
         [(); 4].map(|()| BTreeMap::<&str, Vec<&str>>::new());
-    for trouble in troubles(fleet, now, Some(DAY)) {
-        needy.entry(trouble.kind.title()).or_default().push(trouble.name);
+    for trouble in find_troubles(fleet, now, Some(DAY)) {
+        needs_attention.entry(trouble.kind.title()).or_default().push(trouble.name);
     }
     for machine in fleet.machines.values() {
         let Some(report) = machine.report() else { continue };
         if let Some(cycle) = report.last_cycle.as_ref().filter(|cycle| cycle.at > since) {
-            let list = if cycle.rolled_back { &mut undone } else { &mut updated };
-            list.entry(&cycle.what).or_default().push(&machine.record.name);
+            let list = if cycle.rolled_back { &mut rolled_back } else { &mut updated };
+            list.entry(&cycle.subject).or_default().push(&machine.record.name);
         }
-        if report.wanted.is_some() {
+        if report.pending_work.is_some() {
             waiting.entry(machine.verdict()).or_default().push(&machine.record.name);
         }
     }
     let (mut counts, mut lines) = (Vec::new(), Vec::new());
     let sections = [
-        ("To look into", needy),
-        ("Rolled back", undone),
+        ("To look into", needs_attention),
+        ("Rolled back", rolled_back),
         ("Updated", updated),
         ("Waiting", waiting),
     ];
@@ -93,17 +93,20 @@ pub fn digest(
             section.drain(section.len().min(8)..).flat_map(|(_, names)| names).collect();
         section.extend((!others.is_empty()).then_some(("various", others)));
         lines.extend(
-            section.into_iter().map(|(what, names)| format!("  {}: {what}", text::some(names, 8))),
+            section
+                .into_iter()
+                .map(|(what, names)| format!("  {}: {what}", text::abbreviated_list(names, 8))),
         );
         lines.push(String::new());
     }
     if counts.is_empty() {
-        counts.push((if_empty == IfEmpty::Send).then_some("nothing to report")?.to_owned());
+        counts
+            .push((if_empty == EmptyDigestPolicy::Send).then_some("nothing to report")?.to_owned());
     }
     lines.push(forecast(fleet, None, now, now.checked_add(DAY).unwrap_or(now)).summary());
-    let whose = match fleet.machines.values().next() {
+    let scope = match fleet.machines.values().next() {
         Some(only) if fleet.machines.len() == 1 => only.record.name.clone(),
-        _ => text::machines(fleet.machines.len()),
+        _ => text::machine_count(fleet.machines.len()),
     };
-    Some(Message::new("digest", now, &format!("{whose}: {}", counts.join(", ")), lines))
+    Some(Notification::new("digest", now, &format!("{scope}: {}", counts.join(", ")), lines))
 }

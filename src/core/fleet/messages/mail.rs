@@ -2,39 +2,40 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
-use super::message::Message;
+use super::message::Notification;
 use crate::text;
 
-/// Returns whether `text` is safe to use in a `To` or `From` header, such as `root`,
+/// Returns whether `text` is safe to use in a `RollBackTo` or `From` header, such as `root`,
 /// `ops@example.com` or `Ops <ops@example.com>`.
 #[must_use]
 pub fn is_address(text: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b" @.+-_=%'<>()\"".contains(&byte);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b" @.+-_=%'<>()\"".contains(&byte);
     !text.trim().is_empty()
         && text.len() <= 254
-        && text.bytes().all(plain)
+        && text.bytes().all(is_allowed)
         && !text.starts_with('-')
 }
 
 /// Formats `message` as a mail with headers. If `from` is `None`, sendmail fills in the sender.
 #[must_use]
-pub fn mail(message: &Message, to: &[String], from: Option<&str>) -> String {
+pub fn format_mail(message: &Notification, to: &[String], from: Option<&str>) -> String {
     let from = from.map(|from| format!("From: {from}\n")).unwrap_or_default();
     format!(
         "{from}To: {}\nSubject: [lockkeeper] {}\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\n\
          Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n{}\n",
         to.join(",\n "),
-        header(&text::line(&message.subject, 200)),
+        encode_header(&text::truncated_line(&message.subject, 200)),
         message.lines.join("\n")
     )
 }
 
 /// Encodes a header value as RFC 2047 encoded words if it is not ASCII or already looks encoded.
-fn header(text: &str) -> String {
+fn encode_header(text: &str) -> String {
     if text.is_ascii() && !text.contains("=?") {
         return text.to_owned();
     }
     let letters: Vec<char> = text.chars().collect();
-    let word = |some: &[char]| format!("=?utf-8?B?{}?=", STANDARD.encode(String::from_iter(some)));
+    let word =
+        |chunk: &[char]| format!("=?utf-8?B?{}?=", STANDARD.encode(String::from_iter(chunk)));
     letters.chunks(7).map(word).collect::<Vec<_>>().join("\n ")
 }

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use crate::text;
 
 /// Maximum number of lines in a notification's body.
-const LINES: usize = 50;
+const MAX_BODY_LINES: usize = 50;
 
 /// A plain-text notification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Message {
+pub struct Notification {
     /// The event type: `not-back`, `script-stalled`, `halted`, `back`, `unchecked`, `digest`,
     /// `backlog` or `test`.
     pub event: String,
@@ -22,7 +22,7 @@ pub struct Message {
     pub lines: Vec<String>,
 }
 
-impl Message {
+impl Notification {
     /// Creates a notification of limited size. Line breaks are removed from the subject and from
     /// each line, so that untrusted text cannot start a line of its own.
     pub fn new(
@@ -32,12 +32,15 @@ impl Message {
         lines: impl IntoIterator<Item = String>,
     ) -> Self {
         let mut rest = lines.into_iter();
-        let mut lines: Vec<String> =
-            rest.by_ref().take(LINES).map(|line| text::line(&line, 500)).collect();
+        let mut lines: Vec<String> = rest
+            .by_ref()
+            .take(MAX_BODY_LINES)
+            .map(|line| text::truncated_line(&line, 500))
+            .collect();
         if let more @ 1.. = rest.count() {
             lines.push(format!("({more} more lines; see rebootctl nodes)"));
         }
-        Self { event: event.to_owned(), at, subject: text::line(subject, 200), lines }
+        Self { event: event.to_owned(), at, subject: text::truncated_line(subject, 200), lines }
     }
 
     /// Creates the test notification that `rebootctl notify --test` sends.

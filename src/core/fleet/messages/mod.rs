@@ -1,9 +1,9 @@
 //! Notifications for administrators: which events cause one, its text, and its format as a mail or
 //! webhook. The `lockkeeper-notify` crate delivers them.
 
+pub mod alerts;
 pub mod digest;
 pub mod mail;
 pub mod message;
-pub mod news;
 pub mod outbox;
 pub mod webhook;

@@ -5,8 +5,8 @@
 
 use serde_json::Value;
 
-use super::message::Message;
-use crate::text::cut;
+use super::message::Notification;
+use crate::text::truncate;
 
 /// The generic webhook template, for programs that process notifications.
 pub const JSON: &str = r#"{"schema": 1, "id": "{{id}}", "event": "{{event}}", "severity": "{{severity}}",
@@ -28,12 +28,12 @@ pub const TEAMS: &str = r#"{"type": "message", "attachments": [{
 pub const NTFY: &str = r#"{"topic": "{{topic}}", "title": "{{subject}}", "message": "{{body}}", "tags": ["{{severity}}"]}"#;
 
 /// Size limits for the text of a webhook: ntfy accepts 4096 bytes, Discord 2000 characters.
-const BODY: usize = 3500;
-const CHAT: usize = 1900;
+const MAX_BODY_BYTES: usize = 3500;
+const MAX_CHAT_BYTES: usize = 1900;
 
 /// An error in a webhook template.
 #[derive(Debug, thiserror::Error)]
-pub enum TemplateError {
+pub enum WebhookTemplateError {
     #[error("the template is not JSON: {0}")]
     NotJson(#[from] serde_json::Error),
     /// A `{{` placeholder has no closing `}}`.
@@ -50,12 +50,16 @@ pub enum TemplateError {
 
 /// Renders the webhook body for `message`. `topic` is the last path segment of the webhook's URL.
 /// Fails if the template is not JSON or has an invalid placeholder.
-pub fn body(template: &str, message: &Message, topic: &str) -> Result<String, TemplateError> {
+pub fn render_body(
+    template: &str,
+    message: &Notification,
+    topic: &str,
+) -> Result<String, WebhookTemplateError> {
     let mut document: Value = serde_json::from_str(template)?;
-    let body = cut(&message.lines.join("\n"), BODY);
-    let whole = format!("{}\n{body}", message.subject);
+    let body = truncate(&message.lines.join("\n"), MAX_BODY_BYTES);
+    let full_text = format!("{}\n{body}", message.subject);
     // A code block keeps Markdown and @mentions inert, but not <!channel> and <url|label>.
-    let inert = whole.replace('`', "ˋ").replace('<', "‹");
+    let inert = full_text.replace('`', "ˋ").replace('<', "‹");
     let values = [
         ("id", message.id()),
         ("event", message.event.clone()),
@@ -63,27 +67,34 @@ pub fn body(template: &str, message: &Message, topic: &str) -> Result<String, Te
         ("at", message.at.to_string()),
         ("subject", message.subject.clone()),
         ("body", body),
-        ("chat", format!("```\n{}\n```", cut(&inert, CHAT))),
-        ("slack", whole.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")),
+        ("chat", format!("```\n{}\n```", truncate(&inert, MAX_CHAT_BYTES))),
+        ("slack", full_text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")),
         ("topic", topic.to_owned()),
     ];
-    fill(&mut document, &values)?;
+    substitute_placeholders(&mut document, &values)?;
     Ok(document.to_string())
 }
 
-fn fill(document: &mut Value, values: &[(&'static str, String)]) -> Result<(), TemplateError> {
+fn substitute_placeholders(
+    document: &mut Value,
+    values: &[(&'static str, String)],
+) -> Result<(), WebhookTemplateError> {
     match document {
-        Value::Array(items) => items.iter_mut().try_for_each(|item| fill(item, values)),
-        Value::Object(fields) => fields.values_mut().try_for_each(|field| fill(field, values)),
+        Value::Array(items) => {
+            items.iter_mut().try_for_each(|item| substitute_placeholders(item, values))
+        }
+        Value::Object(fields) => {
+            fields.values_mut().try_for_each(|field| substitute_placeholders(field, values))
+        }
         Value::String(text) => {
             let mut parts = text.split("{{");
             let mut filled = parts.next().unwrap_or_default().to_owned();
             for part in parts {
-                let (name, rest) = part.split_once("}}").ok_or(TemplateError::Unclosed)?;
+                let (name, rest) = part.split_once("}}").ok_or(WebhookTemplateError::Unclosed)?;
                 let Some((_, value)) = values.iter().find(|(known, _)| *known == name.trim())
                 else {
                     let known = values.iter().map(|(name, _)| *name).collect();
-                    return Err(TemplateError::UnknownName { name: name.to_owned(), known });
+                    return Err(WebhookTemplateError::UnknownName { name: name.to_owned(), known });
                 };
                 filled.extend([value.as_str(), rest]);
             }

@@ -9,54 +9,55 @@ use regex_syntax::{
 use crate::glob::matches;
 
 /// Maximum number of globs for one regular expression; nobody would write a longer list by hand.
-const MOST: usize = 32;
+const MAX_GLOBS: usize = 32;
 
 /// The glob patterns that a regular expression was converted into.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Globs {
+pub(super) enum GlobConversion {
     /// The globs match exactly the same package names. Empty if the expression matches no valid
     /// package name.
-    Same(Vec<String>),
+    Exact(Vec<String>),
     /// The globs match every name that the expression matches, and possibly more.
-    More(Vec<String>),
+    Superset(Vec<String>),
 }
 
 /// Converts `expression` into globs. The expression is anchored at the start of a name, as in
 /// Python's `re.match`. Returns `None` if it cannot be converted.
-pub(super) fn globs(expression: &str) -> Option<Globs> {
+pub(super) fn regex_to_globs(expression: &str) -> Option<GlobConversion> {
     let parser = ParserBuilder::new().unicode(false).utf8(false).build().parse(expression);
-    let hir = without_tail(parser.ok()?);
-    let exactly =
-        expand(&hir, true).map(|words| finish(&words)).filter(|globs| globs.len() <= MOST);
-    exactly.map(Globs::Same).or_else(|| {
-        let more = finish(&expand(&hir, false)?);
+    let hir = trim_trailing_repetitions(parser.ok()?);
+    let exact = expand_alternatives(&hir, true)
+        .map(|words| minimal_globs(&words))
+        .filter(|globs| globs.len() <= MAX_GLOBS);
+    exact.map(GlobConversion::Exact).or_else(|| {
+        let superset = minimal_globs(&expand_alternatives(&hir, false)?);
         // A lone `*` matches every package, so it is no useful approximation.
-        (more != ["*"]).then_some(Globs::More(more))
+        (superset != ["*"]).then_some(GlobConversion::Superset(superset))
     })
 }
 
 /// One element of a glob: a literal character, a wildcard or an anchor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
-    Letter(u8),
-    Any,
+enum GlobPart {
+    Literal(u8),
+    Wildcard,
     Start,
     End,
 }
 
-type Words = Vec<Vec<Part>>;
+type GlobAlternatives = Vec<Vec<GlobPart>>;
 
 /// Returns whether `byte` may appear in a package name (Debian Policy 5.6.7).
-fn is_letter(byte: u8) -> bool {
+fn is_package_name_char(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"+-.".contains(&byte)
 }
 
 /// Reduces trailing repetitions to their minimum count. The match is not anchored at the end, so
 /// this does not change its meaning.
-fn without_tail(hir: Hir) -> Hir {
-    let HirKind::Concat(parts) = hir.kind() else { return shortest(hir) };
+fn trim_trailing_repetitions(hir: Hir) -> Hir {
+    let HirKind::Concat(parts) = hir.kind() else { return minimize_repetition(hir) };
     let mut parts = parts.clone();
-    while let Some(last) = parts.pop().map(shortest) {
+    while let Some(last) = parts.pop().map(minimize_repetition) {
         if *last.kind() != HirKind::Empty {
             parts.push(last);
             break;
@@ -65,7 +66,7 @@ fn without_tail(hir: Hir) -> Hir {
     Hir::concat(parts)
 }
 
-fn shortest(hir: Hir) -> Hir {
+fn minimize_repetition(hir: Hir) -> Hir {
     match hir.kind() {
         HirKind::Repetition(repeated) => {
             let max = Some(repeated.min);
@@ -77,65 +78,70 @@ fn shortest(hir: Hir) -> Hir {
 
 /// Expands an expression into all of its alternatives. Returns `None` if there are too many, or if
 /// `exactly` is set and globs cannot express it exactly.
-fn expand(hir: &Hir, exactly: bool) -> Option<Words> {
-    let any = || (!exactly).then(|| vec![vec![Part::Any]]);
+fn expand_alternatives(hir: &Hir, exactly: bool) -> Option<GlobAlternatives> {
+    let any = || (!exactly).then(|| vec![vec![GlobPart::Wildcard]]);
     let words = match hir.kind() {
         HirKind::Empty => vec![vec![]],
-        HirKind::Literal(literal) => literally(&literal.0),
+        HirKind::Literal(literal) => expand_literal(&literal.0),
         HirKind::Class(class) => {
-            members(class).filter(|words| exactly || words.len() == 1).or_else(any)?
+            expand_class(class).filter(|words| exactly || words.len() == 1).or_else(any)?
         }
-        HirKind::Look(Look::Start | Look::StartLF) => vec![vec![Part::Start]],
-        HirKind::Look(Look::End | Look::EndLF) => vec![vec![Part::End]],
+        HirKind::Look(Look::Start | Look::StartLF) => vec![vec![GlobPart::Start]],
+        HirKind::Look(Look::End | Look::EndLF) => vec![vec![GlobPart::End]],
         HirKind::Look(_) if exactly => return None,
         HirKind::Look(_) => vec![vec![]],
-        HirKind::Repetition(repeated) => repeat(repeated, exactly).or_else(any)?,
-        HirKind::Capture(capture) => expand(&capture.sub, exactly)?,
+        HirKind::Repetition(repeated) => expand_repetition(repeated, exactly).or_else(any)?,
+        HirKind::Capture(capture) => expand_alternatives(&capture.sub, exactly)?,
         HirKind::Concat(parts) => {
             let mut words = vec![vec![]];
             for part in parts {
-                words = joined(&words, &expand(part, exactly)?)?;
+                words = concatenate_alternatives(&words, &expand_alternatives(part, exactly)?)?;
             }
             words
         }
         HirKind::Alternation(parts) => {
-            let parts: Option<Vec<Words>> =
-                parts.iter().map(|part| expand(part, exactly)).collect();
+            let parts: Option<Vec<GlobAlternatives>> =
+                parts.iter().map(|part| expand_alternatives(part, exactly)).collect();
             parts?.concat()
         }
     };
-    (words.len() <= MOST).then_some(words)
+    (words.len() <= MAX_GLOBS).then_some(words)
 }
 
 /// Expands a literal. It has no alternatives if it contains a character that package names cannot
 /// have.
-fn literally(bytes: &[u8]) -> Words {
-    let good = bytes.iter().all(|byte| is_letter(*byte));
-    let word = || bytes.iter().map(|byte| Part::Letter(*byte)).collect();
+fn expand_literal(bytes: &[u8]) -> GlobAlternatives {
+    let good = bytes.iter().all(|byte| is_package_name_char(*byte));
+    let word = || bytes.iter().map(|byte| GlobPart::Literal(*byte)).collect();
     good.then(word).into_iter().collect()
 }
 
-fn members(class: &Class) -> Option<Words> {
+fn expand_class(class: &Class) -> Option<GlobAlternatives> {
     let Class::Bytes(class) = class else { return None };
     let letters = class.ranges().iter().flat_map(|range| range.start()..=range.end());
-    Some(letters.filter(|byte| is_letter(*byte)).map(|byte| vec![Part::Letter(byte)]).collect())
+    Some(
+        letters
+            .filter(|byte| is_package_name_char(*byte))
+            .map(|byte| vec![GlobPart::Literal(byte)])
+            .collect(),
+    )
 }
 
-fn is_anything(hir: &Hir) -> bool {
+fn matches_any_name_char(hir: &Hir) -> bool {
     let HirKind::Class(class) = hir.kind() else { return false };
-    let all = (0..=u8::MAX).filter(|byte| is_letter(*byte)).count();
-    members(class).is_some_and(|words| words.len() == all)
+    let all = (0..=u8::MAX).filter(|byte| is_package_name_char(*byte)).count();
+    expand_class(class).is_some_and(|words| words.len() == all)
 }
 
-fn repeat(repeated: &Repetition, exactly: bool) -> Option<Words> {
+fn expand_repetition(repeated: &Repetition, exactly: bool) -> Option<GlobAlternatives> {
     let endless = repeated.max.is_none();
-    if endless && repeated.min == 0 && is_anything(&repeated.sub) {
-        return Some(vec![vec![Part::Any]]);
+    if endless && repeated.min == 0 && matches_any_name_char(&repeated.sub) {
+        return Some(vec![vec![GlobPart::Wildcard]]);
     }
     if endless && exactly {
         return None;
     }
-    let sub = expand(&repeated.sub, exactly)?;
+    let sub = expand_alternatives(&repeated.sub, exactly)?;
     let most = repeated.max.unwrap_or(repeated.min);
     let mut times = vec![vec![]];
     let mut words = Vec::new();
@@ -143,17 +149,24 @@ fn repeat(repeated: &Repetition, exactly: bool) -> Option<Words> {
         if count >= repeated.min {
             words.extend(times.clone());
         }
-        if words.len() > MOST {
+        if words.len() > MAX_GLOBS {
             return None;
         }
-        times = joined(&times, &sub)?;
+        times = concatenate_alternatives(&times, &sub)?;
     }
-    if endless { joined(&words, &vec![vec![Part::Any]]) } else { Some(words) }
+    if endless {
+        concatenate_alternatives(&words, &vec![vec![GlobPart::Wildcard]])
+    } else {
+        Some(words)
+    }
 }
 
-fn joined(heads: &Words, tails: &Words) -> Option<Words> {
-    let small = heads.len() * tails.len() <= MOST;
-    let join = |head: &Vec<Part>| {
+fn concatenate_alternatives(
+    heads: &GlobAlternatives,
+    tails: &GlobAlternatives,
+) -> Option<GlobAlternatives> {
+    let small = heads.len() * tails.len() <= MAX_GLOBS;
+    let join = |head: &Vec<GlobPart>| {
         let head = head.clone();
         tails.iter().map(move |tail| [&head[..], tail].concat())
     };
@@ -161,29 +174,31 @@ fn joined(heads: &Words, tails: &Words) -> Option<Words> {
 }
 
 /// Converts alternatives into sorted globs, and drops those that another glob already covers.
-fn finish(words: &Words) -> Vec<String> {
-    let mut globs: Vec<String> = words.iter().filter_map(|word| glob(word)).collect();
+fn minimal_globs(words: &GlobAlternatives) -> Vec<String> {
+    let mut globs: Vec<String> = words.iter().filter_map(|word| format_glob(word)).collect();
     globs.sort();
     globs.dedup();
-    let meant = |glob: &String| globs.iter().any(|other| other != glob && matches(other, glob));
-    globs.iter().filter(|glob| !meant(glob)).cloned().collect()
+    let is_covered =
+        |glob: &String| globs.iter().any(|other| other != glob && matches(other, glob));
+    globs.iter().filter(|glob| !is_covered(glob)).cloned().collect()
 }
 
 /// Formats one alternative as a glob. Returns `None` if it can match no package name: it has a
 /// literal before `^` or after `$`, or it is empty.
-fn glob(word: &[Part]) -> Option<String> {
-    let start = word.iter().rposition(|part| *part == Part::Start).map_or(0, |at| at + 1);
-    let end = word.iter().position(|part| *part == Part::End);
-    let whole = end.is_some();
+fn format_glob(word: &[GlobPart]) -> Option<String> {
+    let start = word.iter().rposition(|part| *part == GlobPart::Start).map_or(0, |at| at + 1);
+    let end = word.iter().position(|part| *part == GlobPart::End);
+    let is_anchored_at_end = end.is_some();
     let end = end.unwrap_or(word.len());
     let mut outside = word[..start].iter().chain(&word[end..]);
-    if outside.any(|part| matches!(part, Part::Letter(_))) {
+    if outside.any(|part| matches!(part, GlobPart::Literal(_))) {
         return None;
     }
     let mut parts = word[start..end.max(start)].to_vec();
-    parts.extend((!whole).then_some(Part::Any));
-    parts.dedup_by(|a, b| *a == Part::Any && *b == Part::Any);
-    let letter = |part: &Part| if let Part::Letter(byte) = part { char::from(*byte) } else { '*' };
+    parts.extend((!is_anchored_at_end).then_some(GlobPart::Wildcard));
+    parts.dedup_by(|a, b| *a == GlobPart::Wildcard && *b == GlobPart::Wildcard);
+    let letter =
+        |part: &GlobPart| if let GlobPart::Literal(byte) = part { char::from(*byte) } else { '*' };
     (!parts.is_empty()).then(|| parts.iter().map(letter).collect())
 }
 
@@ -194,9 +209,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_be_said_is_said_and_the_rest_is_more_than_asked_for() {
-        let same = |globs: &[&str]| Some(Globs::Same(globs.iter().map(|&g| g.into()).collect()));
-        let more = |globs: &[&str]| Some(Globs::More(globs.iter().map(|&g| g.into()).collect()));
+    fn expressions_convert_to_exact_globs_or_a_superset() {
+        let same =
+            |globs: &[&str]| Some(GlobConversion::Exact(globs.iter().map(|&g| g.into()).collect()));
+        let more = |globs: &[&str]| {
+            Some(GlobConversion::Superset(globs.iter().map(|&g| g.into()).collect()))
+        };
         for (expression, expected) in [
             ("linux-", same(&["linux-*"])),
             ("^libc6$", same(&["libc6"])),
@@ -230,11 +248,11 @@ mod tests {
             ("(", None),
             ("(?P<a>b)(?P=a)", None),
         ] {
-            assert_eq!(globs(expression), expected, "{expression}");
+            assert_eq!(regex_to_globs(expression), expected, "{expression}");
         }
     }
 
-    fn expression() -> impl Strategy<Value = String> {
+    fn arbitrary_expression() -> impl Strategy<Value = String> {
         let leaf = prop_oneof![
             6 => "[abc]",
             2 => Just(".".to_owned()),
@@ -257,7 +275,7 @@ mod tests {
     }
 
     /// Returns every name of one to four characters from `a`, `b` and `c`.
-    fn names() -> Vec<String> {
+    fn all_short_names() -> Vec<String> {
         let mut names = vec![String::new()];
         for start in 0.. {
             if names[start].len() == 4 {
@@ -270,15 +288,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_and_expression_mean_the_same(expression in expression()) {
+        fn globs_match_the_same_names_as_the_expression(expression in arbitrary_expression()) {
             let regex = regex::bytes::Regex::new(&format!("(?-u)^(?:{expression})")).unwrap();
-            let Some(globs) = globs(&expression) else { return Ok(()) };
-            for name in names() {
+            let Some(globs) = regex_to_globs(&expression) else { return Ok(()) };
+            for name in all_short_names() {
                 let regex_matches = regex.is_match(name.as_bytes());
                 let globs_match = |globs: &[String]| globs.iter().any(|glob| matches(glob, &name));
                 match &globs {
-                    Globs::Same(globs) => prop_assert_eq!(globs_match(globs), regex_matches, "{} {:?}", name, globs),
-                    Globs::More(globs) => prop_assert!(globs_match(globs) || !regex_matches, "{} {:?}", name, globs),
+                    GlobConversion::Exact(globs) => prop_assert_eq!(globs_match(globs), regex_matches, "{} {:?}", name, globs),
+                    GlobConversion::Superset(globs) => prop_assert!(globs_match(globs) || !regex_matches, "{} {:?}", name, globs),
                 }
             }
         }

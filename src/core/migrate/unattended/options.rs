@@ -6,22 +6,23 @@ use std::str;
 /// The name and value of each apt option, in apt's order. The elements of a list are named `LIST::`
 /// or `LIST::NAME`. Names are compared case-insensitively.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Options(Vec<(String, String)>);
+pub struct AptOptions(Vec<(String, String)>);
 
-impl Options {
+impl AptOptions {
     /// Parses the output of `apt-config dump --format '%F=%V%n'`, in which names and values are
     /// percent-encoded.
     #[must_use]
     pub fn parse(dump: &str) -> Self {
-        let both = |line: &str| line.split_once('=').map(|(n, v)| (decoded(n), decoded(v)));
-        dump.lines().filter_map(both).collect()
+        let parse_line =
+            |line: &str| line.split_once('=').map(|(n, v)| (percent_decode(n), percent_decode(v)));
+        dump.lines().filter_map(parse_line).collect()
     }
 
     /// Returns the elements of the list option `name`.
     #[must_use]
     pub fn list(&self, name: &str) -> Vec<&str> {
         let element = |(tag, value)| {
-            let own = after(tag, name)?.strip_prefix("::")?;
+            let own = strip_prefix_ignore_case(tag, name)?.strip_prefix("::")?;
             (!own.contains("::")).then_some(value)
         };
         self.iter().filter_map(element).collect()
@@ -29,7 +30,7 @@ impl Options {
 
     /// Returns the last value of the option `name`, or `None` if it is unset or empty.
     #[must_use]
-    pub fn one(&self, name: &str) -> Option<&str> {
+    pub fn get_str(&self, name: &str) -> Option<&str> {
         let mut values = self.iter().filter(|(tag, _)| tag.eq_ignore_ascii_case(name));
         values.next_back().map(|(_, value)| value).filter(|value| !value.is_empty())
     }
@@ -37,8 +38,8 @@ impl Options {
     /// Returns the option `name` as a boolean by apt's rules, or `default` if it is unset or not a
     /// boolean.
     #[must_use]
-    pub fn yes(&self, name: &str, default: bool) -> bool {
-        let value = self.one(name).map(str::to_ascii_lowercase).unwrap_or_default();
+    pub fn get_bool(&self, name: &str, default: bool) -> bool {
+        let value = self.get_str(name).map(str::to_ascii_lowercase).unwrap_or_default();
         match value.as_str() {
             "1" | "yes" | "true" | "with" | "on" | "enable" => true,
             "0" | "no" | "false" | "without" | "off" | "disable" => false,
@@ -48,8 +49,10 @@ impl Options {
 
     /// Returns the options that have a value and whose name starts with `prefix`. Names keep their
     /// original case.
-    pub fn below(&self, start: &str) -> impl Iterator<Item = (&str, &str)> {
-        self.iter().filter(move |(tag, value)| after(tag, start).is_some() && !value.is_empty())
+    pub fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = (&str, &str)> {
+        self.iter().filter(move |(tag, value)| {
+            strip_prefix_ignore_case(tag, prefix).is_some() && !value.is_empty()
+        })
     }
 
     fn iter(&self) -> impl DoubleEndedIterator<Item = (&str, &str)> {
@@ -57,20 +60,20 @@ impl Options {
     }
 }
 
-impl FromIterator<(String, String)> for Options {
+impl FromIterator<(String, String)> for AptOptions {
     fn from_iter<T: IntoIterator<Item = (String, String)>>(options: T) -> Self {
         Self(options.into_iter().collect())
     }
 }
 
 /// Strips `prefix` from `text`, ignoring ASCII case.
-fn after<'a>(text: &'a str, start: &str) -> Option<&'a str> {
-    let (head, rest) = text.split_at_checked(start.len())?;
-    head.eq_ignore_ascii_case(start).then_some(rest)
+fn strip_prefix_ignore_case<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    let (head, rest) = text.split_at_checked(prefix.len())?;
+    head.eq_ignore_ascii_case(prefix).then_some(rest)
 }
 
 /// Decodes percent escapes such as `%20`. Invalid UTF-8 becomes the replacement character.
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let [first, tail @ ..] = rest {
@@ -88,18 +91,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_apt_prints_is_read_whatever_is_in_it() {
-        let options = Options::parse(
+    fn parses_apt_config_dump_with_escapes_lists_and_mixed_case() {
+        let options = AptOptions::parse(
             "A=\nA::B=\nA::B::=x%20%22y%22%3d25%25%20%c3%a9\nA::B::named=z\nA::B::C::=deeper\n\
              A::Yes=1\nA::yes=oN\nA::Bx=no\nA::Empty=\n",
         );
         assert_eq!(options.list("a::b"), ["x \"y\"=25% é", "z"]);
-        assert_eq!(options.one("A::B"), None);
-        assert_eq!(options.one("a::YES"), Some("oN"));
-        assert!(options.yes("A::Yes", false) && !options.yes("A::Bx", true));
-        assert!(options.yes("A::Empty", true) && !options.yes("A::Nothing", false));
-        let below: Vec<_> = options.below("a::b::").map(|(name, _)| name).collect();
+        assert_eq!(options.get_str("A::B"), None);
+        assert_eq!(options.get_str("a::YES"), Some("oN"));
+        assert!(options.get_bool("A::Yes", false) && !options.get_bool("A::Bx", true));
+        assert!(options.get_bool("A::Empty", true) && !options.get_bool("A::Nothing", false));
+        let below: Vec<_> = options.with_prefix("a::b::").map(|(name, _)| name).collect();
         assert_eq!(below, ["A::B::", "A::B::named", "A::B::C::"]);
-        assert_eq!(Options::parse("A=%zz%4").one("A"), Some("%zz%4"));
+        assert_eq!(AptOptions::parse("A=%zz%4").get_str("A"), Some("%zz%4"));
     }
 }

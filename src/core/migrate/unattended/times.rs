@@ -4,53 +4,61 @@
 use std::fmt::Write as _;
 
 use super::{
-    Options,
-    translation::{Left, Translation, list, quoted},
+    AptOptions,
+    translation::{UnattendedTranslation, UnmigratedOption, toml_array, toml_string},
 };
 
-const TIME: &str = "Unattended-Upgrade::Automatic-Reboot-Time";
-const DAYS: &str = "Unattended-Upgrade::Update-Days";
-const EVERY: &str = "APT::Periodic::Unattended-Upgrade";
+const REBOOT_TIME: &str = "Unattended-Upgrade::Automatic-Reboot-Time";
+const UPDATE_DAYS: &str = "Unattended-Upgrade::Update-Days";
+const PERIODIC_INTERVAL: &str = "APT::Periodic::Unattended-Upgrade";
 
-pub(super) fn translate(options: &Options, found: &mut Translation) {
-    if let Some(days) = options.one(EVERY).filter(|days| !["0", "1", "always"].contains(days)) {
-        let why =
-            "lockkeeper checks for updates regularly (check.interval), and installs them in every window";
-        found.left.push(Left::new(format!("{EVERY} {days:?}"), why));
+pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTranslation) {
+    if let Some(days) =
+        options.get_str(PERIODIC_INTERVAL).filter(|days| !["0", "1", "always"].contains(days))
+    {
+        let why = "lockkeeper checks for updates regularly (check.interval), and installs them in every window";
+        translation
+            .unmigrated
+            .push(UnmigratedOption::new(format!("{PERIODIC_INTERVAL} {days:?}"), why));
     }
-    let time = options.one(TIME).filter(|time| *time != "now");
-    let days = options.list(DAYS);
+    let time = options.get_str(REBOOT_TIME).filter(|time| *time != "now");
+    let days = options.list(UPDATE_DAYS);
     if time.is_none() && days.is_empty() {
         return;
     }
-    let start = time.map(clock);
-    let names: Option<Vec<String>> = days.iter().map(|day| day_name(day)).collect();
+    let start = time.map(parse_time_of_day);
+    let names: Option<Vec<String>> = days.iter().map(|day| parse_day_name(day)).collect();
     let (Some(names), false) = (names, start == Some(None)) else {
         // Block the migration: without a window, lockkeeper would update at any time.
-        let mut said = time.map(|time| format!("{TIME} {time:?}")).into_iter().collect::<Vec<_>>();
-        said.extend((!days.is_empty()).then(|| format!("{DAYS} {}", list(&days))));
+        let mut invalid =
+            time.map(|time| format!("{REBOOT_TIME} {time:?}")).into_iter().collect::<Vec<_>>();
+        invalid.extend((!days.is_empty()).then(|| format!("{UPDATE_DAYS} {}", toml_array(&days))));
         let why = "not understood: write a [[window]]";
-        return found.left.push(Left::blocks(said.join(", "), why, "window"));
+        return translation.unmigrated.push(UnmigratedOption::blocking(
+            invalid.join(", "),
+            why,
+            "window",
+        ));
     };
     let mut lines = String::new();
     if !names.is_empty() {
-        let _ = writeln!(lines, "days = {}", list(&names));
+        let _ = writeln!(lines, "days = {}", toml_array(&names));
     }
     let (start, length) = match start.flatten() {
         Some(start) => (start, "4h"),
         None => ("00:00".to_owned(), "24h"),
     };
-    let _ = write!(lines, "start = {}\nlength = \"{length}\"\n", quoted(&start));
+    let _ = write!(lines, "start = {}\nlength = \"{length}\"\n", toml_string(&start));
     let from = match (time, &days[..]) {
-        (Some(_), []) => format!("{TIME}, and four hours from then on"),
-        (Some(_), _) => format!("{TIME} on {DAYS}, and four hours from then on"),
-        (None, _) => DAYS.to_owned(),
+        (Some(_), []) => format!("{REBOOT_TIME}, and four hours from then on"),
+        (Some(_), _) => format!("{REBOOT_TIME} on {UPDATE_DAYS}, and four hours from then on"),
+        (None, _) => UPDATE_DAYS.to_owned(),
     };
-    found.set("window", lines, &from);
+    translation.add_setting("window", lines, &from);
 }
 
 /// Converts `Monday`, `Mon` or 1 (0 is Sunday) into `mon`. Only English day names are supported.
-fn day_name(text: &str) -> Option<String> {
+fn parse_day_name(text: &str) -> Option<String> {
     const DAYS: [&str; 7] =
         ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
     let text = text.trim().to_ascii_lowercase();
@@ -60,7 +68,7 @@ fn day_name(text: &str) -> Option<String> {
 }
 
 /// Normalizes a time in the `hh:mm` format of shutdown(8): `2:00` → `02:00`.
-fn clock(text: &str) -> Option<String> {
+fn parse_time_of_day(text: &str) -> Option<String> {
     let (hours, minutes) = text.split_once(':')?;
     let number = |text: &str, below: u8| {
         let digits = text.bytes().all(|byte| byte.is_ascii_digit());
@@ -71,14 +79,14 @@ fn clock(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::of;
+    use super::super::testing::translate_pairs;
 
     const TIME: &str = "Unattended-Upgrade::Automatic-Reboot-Time";
     const DAY: &str = "Unattended-Upgrade::Update-Days::";
 
     #[test]
     fn times_and_days_become_a_window() {
-        let window = |options: &[(&str, &str)]| of(options).value("window");
+        let window = |options: &[(&str, &str)]| translate_pairs(options).setting_value("window");
         let days = [(DAY, "Mon"), (DAY, "6"), (DAY, "Friday")];
         assert_eq!(window(&[(TIME, "2:00")]), "start = \"02:00\"\nlength = \"4h\"\n");
         let names = "days = [\"mon\", \"sat\", \"fri\"]\n";
@@ -89,19 +97,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_does_not_become_every_time() {
+    fn invalid_time_or_day_blocks_the_migration() {
         for option in [(TIME, "soon"), (TIME, "+5"), (TIME, "+2:00"), (DAY, "Montag"), (DAY, "7")] {
-            let found = of(&[option, (TIME, "02:00"), option]);
-            assert_eq!(found.value("window"), "", "{option:?}");
-            let left = found.left.iter().find(|l| l.key.as_deref() == Some("window")).unwrap();
+            let found = translate_pairs(&[option, (TIME, "02:00"), option]);
+            assert_eq!(found.setting_value("window"), "", "{option:?}");
+            let left =
+                found.unmigrated.iter().find(|l| l.key.as_deref() == Some("window")).unwrap();
             assert!(left.blocks && left.option.contains(option.1), "{left:?}");
         }
     }
 
     #[test]
-    fn an_interval_of_more_than_a_day_is_named() {
+    fn interval_of_more_than_a_day_is_reported() {
         let every = "APT::Periodic::Unattended-Upgrade";
-        let named = |days| of(&[(every, days)]).left.iter().any(|l| l.option.starts_with(every));
+        let named = |days| {
+            translate_pairs(&[(every, days)]).unmigrated.iter().any(|l| l.option.starts_with(every))
+        };
         assert!(named("7") && !named("1"));
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 /// A lockkeeper setting that was translated from an option of unattended-upgrades.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Setting {
+pub struct TranslatedSetting {
     /// The configuration key, such as `packages.origins`, or `window` for a whole `[[window]]`
     /// table.
     pub key: String,
@@ -19,7 +19,7 @@ pub struct Setting {
 
 /// An option of unattended-upgrades that is not migrated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Left {
+pub struct UnmigratedOption {
     /// The option's name and value.
     pub option: String,
     /// Why the option is not migrated, and what to use instead.
@@ -33,65 +33,65 @@ pub struct Left {
 
 /// The result of translating the configuration of unattended-upgrades.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Translation {
+pub struct UnattendedTranslation {
     /// The settings for the options that have an equivalent in lockkeeper.
-    pub settings: Vec<Setting>,
+    pub settings: Vec<TranslatedSetting>,
     /// The options that have no equivalent in lockkeeper, or need none.
-    pub left: Vec<Left>,
+    pub unmigrated: Vec<UnmigratedOption>,
 }
 
-impl Left {
+impl UnmigratedOption {
     pub(super) fn new(option: String, why: impl Into<String>) -> Self {
         Self { option, why: why.into(), blocks: false, key: None }
     }
 
-    pub(super) fn blocks(option: String, why: &str, key: &str) -> Self {
+    pub(super) fn blocking(option: String, why: &str, key: &str) -> Self {
         Self { blocks: true, key: Some(key.to_owned()), ..Self::new(option, why) }
     }
 }
 
-impl Translation {
-    pub(super) fn set(&mut self, key: &str, value: String, from: &str) {
-        self.settings.push(Setting { key: key.to_owned(), value, from: from.to_owned() });
+impl UnattendedTranslation {
+    pub(super) fn add_setting(&mut self, key: &str, value: String, from: &str) {
+        self.settings.push(TranslatedSetting { key: key.to_owned(), value, from: from.to_owned() });
     }
 
     /// Drops the settings that the administrator has already configured, and unblocks the options
     /// that these replace. `origin` returns the file and line where the administrator set a key, if
     /// they did.
-    pub fn spare(&mut self, place: impl Fn(&str) -> Option<String>) {
-        let why = |key: &str| Some(format!("{key} is already set in {}", place(key)?));
-        for left in &mut self.left {
+    pub fn defer_to_existing_settings(&mut self, origin: impl Fn(&str) -> Option<String>) {
+        let why = |key: &str| Some(format!("{key} is already set in {}", origin(key)?));
+        for left in &mut self.unmigrated {
             if let Some(why) = left.key.as_deref().and_then(&why) {
-                *left = Left { why, blocks: false, ..left.clone() };
+                *left = UnmigratedOption { why, blocks: false, ..left.clone() };
             }
         }
         self.settings.retain(|setting| {
             let why = why(&setting.key);
-            let left = why.map(|why| Left::new(setting.from.clone(), why));
-            let free = left.is_none();
-            self.left.extend(left);
-            free
+            let left = why.map(|why| UnmigratedOption::new(setting.from.clone(), why));
+            let keep = left.is_none();
+            self.unmigrated.extend(left);
+            keep
         });
     }
 
     /// Returns the unmigrated options that prevent the drop-in from being written.
-    pub fn blockers(&self) -> impl Iterator<Item = &Left> {
-        self.left.iter().filter(|left| left.blocks)
+    pub fn blockers(&self) -> impl Iterator<Item = &UnmigratedOption> {
+        self.unmigrated.iter().filter(|left| left.blocks)
     }
 
     /// Formats the settings as a TOML drop-in. A later run compares the file with this text, so
     /// changing the wording makes it refuse drop-ins written by older versions.
     #[must_use]
-    pub fn toml(&self) -> String {
+    pub fn to_toml(&self) -> String {
         let mut text = "# Written by `rebootctl migrate unattended-upgrades`. What is here counts \
                         before lockkeeper.toml.\n"
             .to_owned();
         let (tables, keys): (Vec<_>, Vec<_>) =
             self.settings.iter().partition(|setting| setting.key == "window");
-        for Setting { key, value, from } in keys {
+        for TranslatedSetting { key, value, from } in keys {
             let _ = write!(text, "\n# {from}\n{key} = {value}\n");
         }
-        for Setting { value, from, .. } in tables {
+        for TranslatedSetting { value, from, .. } in tables {
             let _ = write!(text, "\n# {from}\n[[window]]\n{value}");
         }
         text
@@ -99,11 +99,11 @@ impl Translation {
 }
 
 /// Formats `text` as a TOML string.
-pub(super) fn quoted(text: &str) -> String {
+pub(super) fn toml_string(text: &str) -> String {
     toml::Value::from(text).to_string()
 }
 
-pub(super) fn list(items: &[impl AsRef<str>]) -> String {
-    let items: Vec<String> = items.iter().map(|item| quoted(item.as_ref())).collect();
+pub(super) fn toml_array(items: &[impl AsRef<str>]) -> String {
+    let items: Vec<String> = items.iter().map(|item| toml_string(item.as_ref())).collect();
     format!("[{}]", items.join(", "))
 }

@@ -1,6 +1,6 @@
 //! Defines [`Candidate`], the input that the selection rules accept or keep back.
 
-use super::origin::Release;
+use super::origin::ArchiveRelease;
 
 /// A package version that the package manager proposes to install.
 #[derive(Clone, Copy, Debug)]
@@ -14,5 +14,5 @@ pub struct Candidate<'a> {
     /// No version of the package is installed yet.
     pub is_new: bool,
     /// The archives that offer this version.
-    pub releases: &'a [Release],
+    pub releases: &'a [ArchiveRelease],
 }

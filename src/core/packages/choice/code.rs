@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, Serializer};
 /// the codes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Code {
+pub enum KeepBackCode {
     /// The canary group has not verified the version, or its soak time has not passed.
     Canary,
     /// The package matches `packages.deny`.
@@ -54,7 +54,7 @@ pub enum Code {
     Other(String),
 }
 
-impl Code {
+impl KeepBackCode {
     /// Returns the stable code as it is stored and displayed.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -77,13 +77,13 @@ impl Code {
             Self::RolledBack => "rolled-back",
             Self::Space => "space",
             Self::Unmet => "unmet",
-            Self::Other(word) => word,
+            Self::Other(code) => code,
         }
     }
 
     /// Returns whether the update is kept back because of other packages.
     #[must_use]
-    pub const fn is_about_others(&self) -> bool {
+    pub const fn is_caused_by_other_packages(&self) -> bool {
         matches!(self, Self::Needs | Self::Removes | Self::Removed | Self::Unmet)
     }
 
@@ -95,13 +95,13 @@ impl Code {
     }
 }
 
-impl fmt::Display for Code {
+impl fmt::Display for KeepBackCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
     }
 }
 
-impl Serialize for Code {
+impl Serialize for KeepBackCode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.as_str())
     }
@@ -114,12 +114,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_word_is_read_and_written_unchanged() {
+    fn known_and_unknown_codes_round_trip_through_json() {
         let words = "canary denied downgrade failed held needs new new-release not-allowed \
                      origin phased pinned refused release removes rolled-back space unmet moon-phase";
         for word in words.split(' ') {
-            let code: Code = from_value(json!(word)).unwrap();
-            assert_eq!(matches!(code, Code::Other(_)), word == "moon-phase");
+            let code: KeepBackCode = from_value(json!(word)).unwrap();
+            assert_eq!(matches!(code, KeepBackCode::Other(_)), word == "moon-phase");
             assert_eq!(json!(code), word);
         }
     }

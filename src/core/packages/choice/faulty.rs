@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{candidate::Candidate, code::Code, objection::Objection};
+use super::{candidate::Candidate, code::KeepBackCode, kept_back::KeepBackReason};
 use crate::packages::plan::{PackageChange, Plan, PlanId};
 
 /// The newest schema version of [`FaultyVersions`] that this build can read.
@@ -14,7 +14,7 @@ pub const SCHEMA: u32 = 1;
 
 /// A package version that failed to install on this machine, or was rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Faulty {
+pub(crate) struct FaultyVersion {
     /// Package name, without architecture.
     pub name: String,
     /// Debian architecture.
@@ -32,23 +32,28 @@ pub(crate) struct Faulty {
 
 /// The stored list of package versions that are not tried again on this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Memory {
+pub struct FaultyVersions {
     schema: u32,
-    packages: Vec<Faulty>,
+    packages: Vec<FaultyVersion>,
 }
 
-impl Default for Memory {
+impl Default for FaultyVersions {
     fn default() -> Self {
         Self { schema: SCHEMA, packages: Vec::new() }
     }
 }
 
-impl Memory {
+impl FaultyVersions {
     /// Adds the packages of `plan` that are listed in `blamed`, as pairs of name and error message.
     /// An entry for an older version of the same package is dropped, because that version is no
     /// longer offered.
     #[must_use]
-    pub fn with(mut self, plan: &Plan, blamed: &[(String, String)], at: Timestamp) -> Self {
+    pub fn with_failures(
+        mut self,
+        plan: &Plan,
+        blamed: &[(String, String)],
+        at: Timestamp,
+    ) -> Self {
         for (name, why) in blamed {
             for package in plan.packages.iter().filter(|package| package.name == *name) {
                 self.add(package, why, at, None);
@@ -75,7 +80,7 @@ impl Memory {
         rollback_of: Option<&PlanId>,
     ) {
         self.packages.retain(|old| (&old.name, &old.arch) != (&package.name, &package.arch));
-        self.packages.push(Faulty {
+        self.packages.push(FaultyVersion {
             name: package.name.clone(),
             arch: package.arch.clone(),
             version: package.to.clone(),
@@ -89,7 +94,7 @@ impl Memory {
     #[must_use]
     pub fn rollbacks(&self) -> BTreeMap<PlanId, BTreeSet<String>> {
         let mut rollbacks = BTreeMap::<_, BTreeSet<_>>::new();
-        for Faulty { name, rollback_of, .. } in &self.packages {
+        for FaultyVersion { name, rollback_of, .. } in &self.packages {
             if let Some(plan) = rollback_of {
                 rollbacks.entry(plan.clone()).or_default().insert(name.clone());
             }
@@ -99,7 +104,7 @@ impl Memory {
 
     /// Removes the packages `names` from the list, so that they are tried again.
     #[must_use]
-    pub fn without(mut self, names: &[String]) -> Self {
+    pub fn without_packages(mut self, names: &[String]) -> Self {
         self.packages.retain(|faulty| !names.contains(&faulty.name));
         self
     }
@@ -111,8 +116,8 @@ impl Memory {
 
     /// Returns whether `plan` installs any of the faulty versions.
     #[must_use]
-    pub fn is_in(&self, plan: &Plan) -> bool {
-        let same = |faulty: &Faulty| {
+    pub fn any_in_plan(&self, plan: &Plan) -> bool {
+        let same = |faulty: &FaultyVersion| {
             plan.packages.iter().any(|package| {
                 (&package.name, &package.arch, &package.to)
                     == (&faulty.name, &faulty.arch, &faulty.version)
@@ -123,21 +128,21 @@ impl Memory {
 
     /// Returns a reason to keep `candidate` back if it is a faulty version.
     #[must_use]
-    pub fn objection(&self, candidate: &Candidate<'_>) -> Option<Objection> {
+    pub fn keep_back_reason(&self, candidate: &Candidate<'_>) -> Option<KeepBackReason> {
         let faulty = self.packages.iter().find(|faulty| {
             (faulty.name.as_str(), faulty.arch.as_str(), faulty.version.as_str())
                 == (candidate.name, candidate.arch, candidate.version)
         })?;
-        let Faulty { name, why, rollback_of, .. } = faulty;
+        let FaultyVersion { name, why, rollback_of, .. } = faulty;
         if let Some(plan) = rollback_of {
             let text =
                 format!("{why} (`rebootctl allow {}` allows that update again)", plan.short());
-            return Some(Objection::new(Code::RolledBack, text));
+            return Some(KeepBackReason::new(KeepBackCode::RolledBack, text));
         }
         let text = format!(
             "it could not be installed here: {why} (`rebootctl allow {name}` allows another attempt)"
         );
-        Some(Objection::new(Code::Failed, text))
+        Some(KeepBackReason::new(KeepBackCode::Failed, text))
     }
 }
 
@@ -151,21 +156,29 @@ mod tests {
     }
 
     #[test]
-    fn only_the_very_version_that_failed_is_left_out_until_somebody_allows_it() {
+    fn only_the_failed_version_is_kept_back_until_it_is_allowed() {
         let blamed =
             [("a".to_owned(), "its script failed".to_owned()), ("x".to_owned(), String::new())];
-        let memory = Memory::default().with(&plan(&["a", "b"]), &blamed, Timestamp::UNIX_EPOCH);
-        let why = memory.objection(&candidate("a", "2")).unwrap();
+        let memory = FaultyVersions::default().with_failures(
+            &plan(&["a", "b"]),
+            &blamed,
+            Timestamp::UNIX_EPOCH,
+        );
+        let why = memory.keep_back_reason(&candidate("a", "2")).unwrap();
         assert!(
             why.text.contains("its script failed") && why.text.contains("rebootctl allow a"),
             "{why:?}"
         );
         for (name, version) in [("a", "3"), ("a", "1"), ("b", "2"), ("x", "2")] {
-            assert_eq!(memory.objection(&candidate(name, version)), None, "{name} {version}");
+            assert_eq!(
+                memory.keep_back_reason(&candidate(name, version)),
+                None,
+                "{name} {version}"
+            );
         }
-        assert!(memory.is_in(&plan(&["a"])) && !memory.is_in(&plan(&["b"])));
-        let again = memory.clone().with(&plan(&["a"]), &blamed, Timestamp::UNIX_EPOCH);
+        assert!(memory.any_in_plan(&plan(&["a"])) && !memory.any_in_plan(&plan(&["b"])));
+        let again = memory.clone().with_failures(&plan(&["a"]), &blamed, Timestamp::UNIX_EPOCH);
         assert_eq!(again, memory, "a repeated failure adds no second entry");
-        assert_eq!(memory.without(&["a".to_owned()]), Memory::default());
+        assert_eq!(memory.without_packages(&["a".to_owned()]), FaultyVersions::default());
     }
 }

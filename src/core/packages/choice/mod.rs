@@ -4,33 +4,33 @@
 //! result, each with a reason. The caller hides the rejected versions from the package manager and
 //! resolves again.
 
-use self::upgrade::Upgrade;
+use self::upgrade::ReleaseUpgrade;
 pub use self::{
     candidate::Candidate,
-    code::Code,
-    objection::{KeptBack, Objection},
-    origin::{Distribution, Origins, OriginsError, Pattern, Release},
+    code::KeepBackCode,
+    kept_back::{KeepBackReason, KeptBack},
+    origin::{ArchiveRelease, Distribution, OriginPattern, Origins, OriginsError},
 };
-use super::canary::Ripe;
-use crate::{channel::allowed::Allowed, glob::any_matches};
+use super::canary::SoakedVersions;
+use crate::{channel::allowed::AllowedPackages, glob::any_matches};
 
 mod candidate;
 mod code;
 pub mod faulty;
-pub(crate) mod objection;
+pub(crate) mod kept_back;
 pub(crate) mod origin;
 pub mod upgrade;
 
 /// All rules that decide which package versions may be installed.
 #[derive(Clone, Debug)]
-pub struct Rules {
+pub struct SelectionRules {
     /// Patterns for the archives that packages may come from. `None` allows all archives.
-    patterns: Option<Vec<Pattern>>,
+    patterns: Option<Vec<OriginPattern>>,
     /// Patterns for the distribution's security archives.
-    security: Vec<Pattern>,
+    security: Vec<OriginPattern>,
     distribution: Distribution,
     /// The unfinished upgrade to another distribution release, if there is one.
-    upgrade: Option<Upgrade>,
+    upgrade: Option<ReleaseUpgrade>,
     /// Globs for the only packages that may be updated. An empty list allows all packages.
     pub allow: Vec<String>,
     /// Globs for packages that are never installed or updated.
@@ -40,18 +40,18 @@ pub struct Rules {
     /// Whether an update may remove installed packages (see [`super::removal`]).
     pub removals: bool,
     /// The canary group that this node follows, and the versions that the group has verified.
-    pub canary: Option<(String, Ripe)>,
+    pub canary: Option<(String, SoakedVersions)>,
     /// The versions that the channel's release allows, if this node follows a release channel.
-    pub release: Option<Allowed>,
+    pub release: Option<AllowedPackages>,
     /// URI prefix of the packages that a canary follower has saved locally. They are always
     /// accepted, because `packages.origins` allowed them when they were saved.
-    pub saved_below: Option<String>,
+    pub saved_packages_uri: Option<String>,
     /// Package versions that failed to install on this machine, or were rolled back.
-    pub faulty: faulty::Memory,
+    pub faulty: faulty::FaultyVersions,
 }
 
 /// Name prefixes of kernel packages on Debian, Ubuntu, Proxmox VE and Raspberry Pi OS.
-const KERNELS: [&str; 5] = [
+const KERNEL_PACKAGE_PREFIXES: [&str; 5] = [
     "linux-image-",
     "proxmox-kernel-",
     "proxmox-default-kernel",
@@ -62,8 +62,9 @@ const KERNELS: [&str; 5] = [
 /// Returns a warning if a kernel update is kept back because `packages.origins` excludes its
 /// archive. The warning ends with a configuration line that adds the archive to `origins`.
 #[must_use]
-pub fn kernel_left_out(kept_back: &[KeptBack], mut origins: Vec<String>) -> Option<String> {
-    let is_kernel = |kept: &&KeptBack| KERNELS.iter().any(|name| kept.name.starts_with(name));
+pub fn excluded_kernel_warning(kept_back: &[KeptBack], mut origins: Vec<String>) -> Option<String> {
+    let is_kernel =
+        |kept: &&KeptBack| KERNEL_PACKAGE_PREFIXES.iter().any(|name| kept.name.starts_with(name));
     let mut kernels = kept_back.iter().filter(is_kernel);
     let (name, archive) =
         kernels.find_map(|kept| Some((&kept.name, kept.why.archive.as_ref()?)))?;
@@ -74,12 +75,12 @@ pub fn kernel_left_out(kept_back: &[KeptBack], mut origins: Vec<String>) -> Opti
     ))
 }
 
-impl Rules {
+impl SelectionRules {
     /// Creates rules that restrict only the archives that packages may come from.
     ///
     /// # Errors
     /// If the distribution's archives are unknown, or a pattern is malformed.
-    pub fn of(origins: &Origins, distribution: Distribution) -> Result<Self, OriginsError> {
+    pub fn new(origins: &Origins, distribution: Distribution) -> Result<Self, OriginsError> {
         Ok(Self {
             patterns: origins.patterns(&distribution)?,
             security: Origins::Security.patterns(&distribution).ok().flatten().unwrap_or_default(),
@@ -91,139 +92,148 @@ impl Rules {
             removals: false,
             canary: None,
             release: None,
-            saved_below: None,
-            faulty: faulty::Memory::default(),
+            saved_packages_uri: None,
+            faulty: faulty::FaultyVersions::default(),
         })
     }
 
     /// Adapts the rules to an unfinished release upgrade: patterns match the codename from before
     /// the upgrade.
     #[must_use]
-    pub fn during(mut self, upgrade: Upgrade) -> Self {
-        if !upgrade.home.is_empty() {
-            self.distribution.codename.clone_from(&upgrade.home);
+    pub fn during_upgrade(mut self, upgrade: ReleaseUpgrade) -> Self {
+        if !upgrade.original_codename.is_empty() {
+            self.distribution.codename.clone_from(&upgrade.original_codename);
         }
         Self { upgrade: Some(upgrade), ..self }
     }
 
     /// Returns whether the rules need to know which archives offer a version.
     #[must_use]
-    pub fn ask_for_origins(&self) -> bool {
+    pub fn needs_origins(&self) -> bool {
         self.patterns.is_some() || self.upgrade.is_some()
     }
 
     /// Returns a reason to keep a version back if all archives that offer it (`releases`) belong to
     /// the target of an unfinished release upgrade.
     #[must_use]
-    pub fn too_new(&self, releases: &[Release]) -> Option<Objection> {
+    pub fn new_release_reason(&self, releases: &[ArchiveRelease]) -> Option<KeepBackReason> {
         let upgrade = self.upgrade.as_ref()?;
-        let all = !releases.is_empty() && releases.iter().all(|release| upgrade.brings(release));
-        all.then(|| upgrade.objection())
+        let all = !releases.is_empty()
+            && releases.iter().all(|release| upgrade.is_target_archive(release));
+        all.then(|| upgrade.keep_back_reason())
     }
 
     /// Returns why `candidate` must be kept back, or `None` if it may be installed.
     #[must_use]
-    pub fn objection(&self, candidate: Candidate<'_>) -> Option<Objection> {
-        if let Some(why) = self.too_new(candidate.releases) {
+    pub fn keep_back_reason(&self, candidate: Candidate<'_>) -> Option<KeepBackReason> {
+        if let Some(why) = self.new_release_reason(candidate.releases) {
             return Some(why);
         }
-        if let Some(why) = self.faulty.objection(&candidate) {
+        if let Some(why) = self.faulty.keep_back_reason(&candidate) {
             return Some(why);
         }
-        let named = |globs: &[String]| any_matches(globs, candidate.name);
-        if named(&self.deny) {
-            return Some(Objection::new(Code::Denied, "packages.deny names it"));
+        let matches_any = |globs: &[String]| any_matches(globs, candidate.name);
+        if matches_any(&self.deny) {
+            return Some(KeepBackReason::new(KeepBackCode::Denied, "packages.deny names it"));
         }
-        if !candidate.is_new && !self.allow.is_empty() && !named(&self.allow) {
-            return Some(Objection::new(Code::NotAllowed, "packages.allow does not name it"));
+        if !candidate.is_new && !self.allow.is_empty() && !matches_any(&self.allow) {
+            return Some(KeepBackReason::new(
+                KeepBackCode::NotAllowed,
+                "packages.allow does not name it",
+            ));
         }
         if candidate.is_new && !self.new_dependencies {
             let text = "it is not installed yet, and packages.new_dependencies is \"refuse\"";
-            return Some(Objection::new(Code::New, text));
+            return Some(KeepBackReason::new(KeepBackCode::New, text));
         }
         let package = format!("{}:{}", candidate.name, candidate.arch);
         let by_release = || {
-            let why = self.release.as_ref()?.objection(&package, candidate.version)?;
-            Some(Objection::new(Code::Release, why.to_string()))
+            let why = self.release.as_ref()?.version_exclusion(&package, candidate.version)?;
+            Some(KeepBackReason::new(KeepBackCode::Release, why.to_string()))
         };
         let by_canary = || {
             let (group, ripe) = self.canary.as_ref()?;
-            let why = ripe.objection(group, &package, candidate.version)?;
-            Some(Objection::new(Code::Canary, why.to_string()))
+            let why = ripe.keep_back_reason(group, &package, candidate.version)?;
+            Some(KeepBackReason::new(KeepBackCode::Canary, why.to_string()))
         };
-        self.origin_objection(candidate.releases).or_else(by_release).or_else(by_canary)
+        self.origin_rejection(candidate.releases).or_else(by_release).or_else(by_canary)
     }
 
     /// Checks the digest of an otherwise allowed package against the channel's release. Returns the
     /// reason if the file is rejected.
     #[must_use]
-    pub fn digest_objection(&self, package: &str, sha256: Option<&str>) -> Option<Objection> {
-        let why = self.release.as_ref()?.file_objection(package, sha256)?;
-        Some(Objection::new(Code::Release, why.to_string()))
+    pub fn digest_rejection(&self, package: &str, sha256: Option<&str>) -> Option<KeepBackReason> {
+        let why = self.release.as_ref()?.digest_exclusion(package, sha256)?;
+        Some(KeepBackReason::new(KeepBackCode::Release, why.to_string()))
     }
 
     /// Returns whether packages may come from the archive `release`.
     #[must_use]
-    pub fn wants(&self, release: &Release) -> bool {
-        if self.upgrade.as_ref().is_some_and(|upgrade| upgrade.brings(release)) {
+    pub fn allows_archive(&self, release: &ArchiveRelease) -> bool {
+        if self.upgrade.as_ref().is_some_and(|upgrade| upgrade.is_target_archive(release)) {
             return false;
         }
-        if self.saved_below.as_ref().is_some_and(|below| release.base.starts_with(below)) {
+        if self.saved_packages_uri.as_ref().is_some_and(|below| release.base.starts_with(below)) {
             return true;
         }
-        let meant = |pattern: &Pattern| pattern.matches(release, &self.distribution);
-        self.patterns.as_ref().is_none_or(|patterns| patterns.iter().any(meant))
+        let is_match = |pattern: &OriginPattern| pattern.matches(release, &self.distribution);
+        self.patterns.as_ref().is_none_or(|patterns| patterns.iter().any(is_match))
     }
 
     /// Returns whether any of `releases` is a security archive.
     #[must_use]
-    pub fn is_security(&self, releases: &[Release]) -> bool {
-        let is_one = |release| self.security.iter().any(|p| p.matches(release, &self.distribution));
-        releases.iter().any(is_one)
+    pub fn is_security(&self, releases: &[ArchiveRelease]) -> bool {
+        let is_security_archive =
+            |release| self.security.iter().any(|p| p.matches(release, &self.distribution));
+        releases.iter().any(is_security_archive)
     }
 
     /// Returns whether any of `releases` is not allowed. If so, the file that apt would download
     /// must be checked too, with [`Self::uri_rejection`].
     #[must_use]
-    pub fn is_disputed(&self, releases: &[Release]) -> bool {
-        releases.iter().any(|release| !self.wants(release))
+    pub fn has_disallowed_archive(&self, releases: &[ArchiveRelease]) -> bool {
+        releases.iter().any(|release| !self.allows_archive(release))
     }
 
     /// Returns a reason to keep a version back unless `uri`, from which apt would download it,
     /// belongs to an allowed archive in `releases`. apt treats equal versions from different
     /// archives as one, even if their files differ.
     #[must_use]
-    pub fn file_objection(&self, releases: &[Release], uri: &str) -> Option<Objection> {
-        let reach = releases.iter().filter_map(|release| release.reach(uri)).max();
-        let owner = |release: &&Release| reach.is_some() && release.reach(uri) == reach;
-        if releases.iter().filter(owner).any(|release| self.wants(release)) {
+    pub fn uri_rejection(&self, releases: &[ArchiveRelease], uri: &str) -> Option<KeepBackReason> {
+        let longest_match =
+            releases.iter().filter_map(|release| release.matching_base_len(uri)).max();
+        let owner = |release: &&ArchiveRelease| {
+            longest_match.is_some() && release.matching_base_len(uri) == longest_match
+        };
+        if releases.iter().filter(owner).any(|release| self.allows_archive(release)) {
             return None;
         }
         let text = format!(
             "apt would download it from {uri}, which packages.origins leaves out; an allowed archive has the \
                 same version as a different file: list that archive's source before the others"
         );
-        Some(Objection::new(Code::Origin, text))
+        Some(KeepBackReason::new(KeepBackCode::Origin, text))
     }
 
-    fn origin_objection(&self, releases: &[Release]) -> Option<Objection> {
+    fn origin_rejection(&self, releases: &[ArchiveRelease]) -> Option<KeepBackReason> {
         self.patterns.as_ref()?;
-        if releases.iter().any(|release| self.wants(release)) {
+        if releases.iter().any(|release| self.allows_archive(release)) {
             return None;
         }
         let text = match releases {
             [] => "the archive that it comes from is unknown".to_owned(),
             releases => {
-                let named: Vec<String> = releases.iter().map(Release::to_string).collect();
+                let named: Vec<String> = releases.iter().map(ArchiveRelease::to_string).collect();
                 format!("it comes from {}, which packages.origins leaves out", named.join("; "))
             }
         };
         // Leave the label out of the pattern: it adds nothing, and may contain a comma.
-        let pattern =
-            |release: &Release| Release { label: String::new(), ..release.clone() }.to_string();
-        Some(Objection {
+        let pattern = |release: &ArchiveRelease| {
+            ArchiveRelease { label: String::new(), ..release.clone() }.to_string()
+        };
+        Some(KeepBackReason {
             archive: releases.first().map(pattern),
-            ..Objection::new(Code::Origin, text)
+            ..KeepBackReason::new(KeepBackCode::Origin, text)
         })
     }
 }
@@ -240,8 +250,8 @@ mod tests {
         Distribution::parse("ID=ubuntu\nID_LIKE=debian\nVERSION_CODENAME='noble'\n")
     }
 
-    fn release(origin: &str, suite: &str, codename: &str, label: &str) -> Release {
-        Release {
+    fn release(origin: &str, suite: &str, codename: &str, label: &str) -> ArchiveRelease {
+        ArchiveRelease {
             origin: origin.into(),
             label: label.into(),
             suite: suite.into(),
@@ -253,32 +263,40 @@ mod tests {
     }
 
     #[test]
-    fn a_version_in_two_archives_is_taken_from_the_wanted_one_only() {
-        let debian = Rules::of(&Origins::Distribution, debian()).unwrap();
+    fn a_version_in_two_archives_is_taken_only_from_the_allowed_one() {
+        let debian = SelectionRules::new(&Origins::Distribution, debian()).unwrap();
         let mut inside = release("Vendor", "x", "bookworm", "Vendor");
         inside.base = "http://deb.example.com/debian/vendor/".into();
         let both = [release("Debian", "stable", "bookworm", "Debian"), inside];
-        assert!(debian.is_disputed(&both) && !debian.is_disputed(&both[..1]));
-        let may = |rules: &Rules, uri| rules.file_objection(&both, uri).is_none();
-        assert!(may(&debian, "http://deb.example.com/debian/pool/a.deb"));
+        assert!(debian.has_disallowed_archive(&both) && !debian.has_disallowed_archive(&both[..1]));
+        let is_accepted = |rules: &SelectionRules, uri| rules.uri_rejection(&both, uri).is_none();
+        assert!(is_accepted(&debian, "http://deb.example.com/debian/pool/a.deb"));
         for uri in [
             "http://deb.example.com/debian/vendor/pool/a.deb",
             "http://deb.example.com/debian-more/a.deb",
             "http://other.example.com/a.deb",
             "",
         ] {
-            assert!(!may(&debian, uri), "{uri}");
+            assert!(!is_accepted(&debian, uri), "{uri}");
         }
-        assert!(!Rules::of(&Origins::All, Distribution::default()).unwrap().is_disputed(&both));
+        assert!(
+            !SelectionRules::new(&Origins::All, Distribution::default())
+                .unwrap()
+                .has_disallowed_archive(&both)
+        );
     }
 
-    fn allowed(origins: &Origins, distribution: Distribution, releases: &[Release]) -> bool {
+    fn is_allowed(
+        origins: &Origins,
+        distribution: Distribution,
+        releases: &[ArchiveRelease],
+    ) -> bool {
         let candidate = Candidate { name: "a", arch: "all", version: "1", is_new: false, releases };
-        Rules::of(origins, distribution).unwrap().objection(candidate).is_none()
+        SelectionRules::new(origins, distribution).unwrap().keep_back_reason(candidate).is_none()
     }
 
     #[test]
-    fn the_distributions_own_archives_and_the_security_ones_are_known() {
+    fn debian_and_ubuntu_archives_are_classified_as_distribution_or_security() {
         let debian_rows = [
             (release("Debian", "oldstable", "bookworm", "Debian"), true, false),
             (release("Debian", "oldstable-updates", "bookworm-updates", "Debian"), true, false),
@@ -311,18 +329,18 @@ mod tests {
         ];
         for (distribution, rows) in [(debian(), &debian_rows[..]), (ubuntu(), &ubuntu_rows[..])] {
             for (release, own, security) in rows {
-                let is = |origins: &Origins| {
-                    allowed(origins, distribution.clone(), std::slice::from_ref(release))
+                let accepts = |origins: &Origins| {
+                    is_allowed(origins, distribution.clone(), std::slice::from_ref(release))
                 };
-                assert_eq!(is(&Origins::Distribution), *own, "{release:?}");
-                assert_eq!(is(&Origins::Security), *security, "{release:?}");
-                assert!(is(&Origins::All), "{release:?}");
+                assert_eq!(accepts(&Origins::Distribution), *own, "{release:?}");
+                assert_eq!(accepts(&Origins::Security), *security, "{release:?}");
+                assert!(accepts(&Origins::All), "{release:?}");
             }
         }
     }
 
     #[test]
-    fn a_distribution_is_like_itself_and_those_it_is_made_from() {
+    fn is_like_matches_id_and_id_like() {
         let rocky = Distribution::parse("ID=\"rocky\"\nID_LIKE=\"rhel centos fedora\"\n");
         for (id, expected) in [("rocky", true), ("fedora", true), ("debian", false), ("", false)] {
             assert_eq!(rocky.is_like(id), expected, "{id}");
@@ -331,37 +349,37 @@ mod tests {
     }
 
     #[test]
-    fn one_good_archive_is_enough_and_no_archive_is_not() {
+    fn a_version_needs_at_least_one_allowed_archive() {
         let security = release("Debian", "x", "bookworm-security", "Debian-Security");
         let other = release("Docker", "x", "y", "z");
-        assert!(allowed(&Origins::Security, debian(), &[other.clone(), security]));
-        assert!(!allowed(&Origins::Security, debian(), &[other]));
-        assert!(!allowed(&Origins::Distribution, debian(), &[]));
-        assert!(allowed(&Origins::All, debian(), &[]));
+        assert!(is_allowed(&Origins::Security, debian(), &[other.clone(), security]));
+        assert!(!is_allowed(&Origins::Security, debian(), &[other]));
+        assert!(!is_allowed(&Origins::Distribution, debian(), &[]));
+        assert!(is_allowed(&Origins::All, debian(), &[]));
     }
 
     #[test]
-    fn a_list_of_patterns_may_have_a_word() {
+    fn a_pattern_list_may_contain_a_keyword() {
         let origins = Origins::Patterns(vec!["security".into(), "o=Docker".into()]);
-        let is = |release| allowed(&origins, debian(), &[release]);
-        assert!(is(release("Debian", "x", "bookworm-security", "Debian-Security")));
-        assert!(is(release("Docker", "x", "y", "z")));
-        assert!(!is(release("Debian", "x", "bookworm", "Debian")));
+        let accepts = |release| is_allowed(&origins, debian(), &[release]);
+        assert!(accepts(release("Debian", "x", "bookworm-security", "Debian-Security")));
+        assert!(accepts(release("Docker", "x", "y", "z")));
+        assert!(!accepts(release("Debian", "x", "bookworm", "Debian")));
     }
 
     #[test]
     fn an_unknown_distribution_needs_patterns() {
         let mint = Distribution::parse("ID=linuxmint\nVERSION_CODENAME=wilma\n");
         for origins in [Origins::Distribution, Origins::Security] {
-            let error = Rules::of(&origins, mint.clone()).unwrap_err().to_string();
+            let error = SelectionRules::new(&origins, mint.clone()).unwrap_err().to_string();
             assert!(error.contains("\"linuxmint\"") && error.contains("packages.origins"));
         }
         let patterns = Origins::Patterns(vec!["o=linuxmint,n=${codename}".into()]);
-        assert!(allowed(&patterns, mint, &[release("linuxmint", "x", "wilma", "y")]));
+        assert!(is_allowed(&patterns, mint, &[release("linuxmint", "x", "wilma", "y")]));
     }
 
     #[test]
-    fn a_distribution_that_is_made_from_another_has_both_their_archives() {
+    fn a_derivative_uses_its_own_archives_and_those_of_its_base() {
         let mint = Distribution::parse(
             "ID=linuxmint\nID_LIKE=\"ubuntu debian\"\nVERSION_CODENAME=zara\nUBUNTU_CODENAME=noble\n",
         );
@@ -377,23 +395,23 @@ mod tests {
             // Debian's packages are built for a different CPU than Raspbian's.
             (&raspbian, release("Debian", "oldstable", "bookworm", "Debian"), false, false),
         ] {
-            let is = |origins: &Origins| {
-                let rules = Rules::of(origins, distribution.clone());
-                rules.is_ok_and(|rules| rules.wants(&release))
+            let accepts = |origins: &Origins| {
+                let rules = SelectionRules::new(origins, distribution.clone());
+                rules.is_ok_and(|rules| rules.allows_archive(&release))
             };
-            assert_eq!(is(&Origins::Distribution), own, "{release:?}");
-            assert_eq!(is(&Origins::Security), security, "{release:?}");
+            assert_eq!(accepts(&Origins::Distribution), own, "{release:?}");
+            assert_eq!(accepts(&Origins::Security), security, "{release:?}");
         }
-        let error = Rules::of(&Origins::Distribution, Distribution::parse("ID=debian\n"))
+        let error = SelectionRules::new(&Origins::Distribution, Distribution::parse("ID=debian\n"))
             .unwrap_err()
             .to_string();
         assert!(error.contains("VERSION_CODENAME"), "{error}");
     }
 
     #[test]
-    fn a_kernel_of_another_archive_is_named_with_the_line_that_lets_it_in() {
+    fn an_excluded_kernel_is_reported_with_the_setting_that_allows_it() {
         let proxmox = release("Proxmox", "stable", "bookworm", "Proxmox Debian, Repository");
-        let rules = Rules::of(&Origins::Distribution, debian()).unwrap();
+        let rules = SelectionRules::new(&Origins::Distribution, debian()).unwrap();
         let kept = |name: &str| {
             let (version, releases) = ("2", std::slice::from_ref(&proxmox));
             let found = Candidate { name, arch: "amd64", version, is_new: false, releases };
@@ -402,30 +420,31 @@ mod tests {
                 arch: "amd64".to_owned(),
                 installed: Some("1".to_owned()),
                 version: "2".to_owned(),
-                why: rules.objection(found).unwrap(),
+                why: rules.keep_back_reason(found).unwrap(),
                 security: false,
             }
         };
         let origins = vec!["o=Debian,n=${codename}".to_owned()];
-        assert_eq!(kernel_left_out(&[kept("pve-manager")], origins.clone()), None);
-        let found = kernel_left_out(&[kept("pve-manager"), kept("proxmox-kernel-6.8")], origins);
+        assert_eq!(excluded_kernel_warning(&[kept("pve-manager")], origins.clone()), None);
+        let found =
+            excluded_kernel_warning(&[kept("pve-manager"), kept("proxmox-kernel-6.8")], origins);
         let text = found.unwrap();
         let line = r#"packages.origins = ["o=Debian,n=${codename}", "o=Proxmox,n=bookworm"]"#;
         assert!(text.ends_with(line), "{text}");
     }
 
     #[test]
-    fn one_of_several_mirrors_is_enough_for_a_site() {
-        let mirrored = Release {
+    fn a_site_pattern_matches_any_mirror_in_a_list() {
+        let mirrored = ArchiveRelease {
             site: "mirror.example.com deb.example.com".into(),
             ..release("Debian", "x", "bookworm", "Debian")
         };
-        let is = |text| Pattern::parse(text).unwrap().matches(&mirrored, &debian());
-        assert!(is("site=deb.example.com") && !is("site=example.com"));
+        let is_match = |text| OriginPattern::parse(text).unwrap().matches(&mirrored, &debian());
+        assert!(is_match("site=deb.example.com") && !is_match("site=example.com"));
     }
 
     #[test]
-    fn every_part_of_a_pattern_must_match_and_a_star_is_anything() {
+    fn every_part_of_a_pattern_must_match_and_star_is_a_wildcard() {
         let docker = release("Docker", "bookworm", "", "Docker CE");
         for (text, expected) in [
             ("o=Docker", true),
@@ -438,13 +457,13 @@ mod tests {
             ("o=${distro_id}", false),
             ("n=*", true),
         ] {
-            let pattern = Pattern::parse(text).unwrap();
+            let pattern = OriginPattern::parse(text).unwrap();
             assert_eq!(pattern.matches(&docker, &debian()), expected, "{text}");
         }
         let inc = release("Docker, Inc.", "bookworm", "", "");
-        let pattern = Pattern::parse("o=Docker\\, *,a=${codename}").unwrap();
+        let pattern = OriginPattern::parse("o=Docker\\, *,a=${codename}").unwrap();
         assert!(pattern.matches(&inc, &debian()) && !pattern.matches(&docker, &debian()));
-        for (text, words) in [
+        for (text, expected_error) in [
             ("Docker", "has no \"=\""),
             ("", "has no \"=\""),
             ("o=Docker,", "has no \"=\""),
@@ -452,22 +471,22 @@ mod tests {
             ("o=", "has no value"),
             ("o=${release}", "${release} is neither"),
         ] {
-            let error = Pattern::parse(text).unwrap_err().to_string();
-            assert!(error.contains(words), "{text}: {error}");
+            let error = OriginPattern::parse(text).unwrap_err().to_string();
+            assert!(error.contains(expected_error), "{text}: {error}");
         }
     }
 
     #[test]
-    fn names_are_denied_before_anything_else_and_what_is_new_need_not_be_allowed() {
-        let rules = Rules {
+    fn deny_list_wins_and_new_dependencies_bypass_the_allow_list() {
+        let rules = SelectionRules {
             allow: vec!["lib*".into(), "a".into()],
             deny: vec!["libx*".into()],
             new_dependencies: false,
-            ..Rules::of(&Origins::All, debian()).unwrap()
+            ..SelectionRules::new(&Origins::All, debian()).unwrap()
         };
-        let code = |rules: &Rules, name: &str, is_new| {
+        let code = |rules: &SelectionRules, name: &str, is_new| {
             let candidate = Candidate { name, arch: "all", version: "1", is_new, releases: &[] };
-            rules.objection(candidate).map(|why| why.code.to_string()).unwrap_or_default()
+            rules.keep_back_reason(candidate).map(|why| why.code.to_string()).unwrap_or_default()
         };
         for (name, is_new, expected) in [
             ("a", false, ""),
@@ -479,19 +498,19 @@ mod tests {
         ] {
             assert_eq!(code(&rules, name, is_new), expected, "{name}");
         }
-        let open = Rules { new_dependencies: true, ..rules };
+        let open = SelectionRules { new_dependencies: true, ..rules };
         assert_eq!(code(&open, "b", true), "", "a new dependency need not match packages.allow");
     }
 
     #[test]
-    fn what_the_canary_has_not_verified_is_refused_though_its_archive_is_good() {
-        let rules = Rules {
-            canary: Some(("canary".into(), Ripe::default())),
-            ..Rules::of(&Origins::All, debian()).unwrap()
+    fn an_unverified_version_is_kept_back_even_from_an_allowed_archive() {
+        let rules = SelectionRules {
+            canary: Some(("canary".into(), SoakedVersions::default())),
+            ..SelectionRules::new(&Origins::All, debian()).unwrap()
         };
         let candidate =
             Candidate { name: "a", arch: "all", version: "1", is_new: true, releases: &[] };
-        let why = rules.objection(candidate).unwrap();
+        let why = rules.keep_back_reason(candidate).unwrap();
         assert_eq!(
             (why.code.as_str(), why.text.as_str()),
             ("canary", "no node of canary has verified 1")
@@ -499,9 +518,9 @@ mod tests {
     }
 
     #[test]
-    fn unstable_is_the_distribution_only_on_a_debian_without_a_version() {
+    fn sid_is_allowed_only_on_debian_without_version_id() {
         let sid = [release("Debian", "unstable", "sid", "Debian")];
-        let takes = |text| allowed(&Origins::Distribution, Distribution::parse(text), &sid);
+        let takes = |text| is_allowed(&Origins::Distribution, Distribution::parse(text), &sid);
         assert!(takes("ID=debian\nVERSION_CODENAME=forky\n"));
         assert!(!takes("ID=debian\nVERSION_CODENAME=trixie\nVERSION_ID=13\n"));
     }

@@ -8,8 +8,8 @@ use crate::glob::matches;
 /// The identifying fields of a signed archive's Release file, and the archive's location
 /// (`apt_preferences(5)`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Release {
-    /// `o`: Origin (`Debian`).
+pub struct ArchiveRelease {
+    /// `o`: Origin (`DebianSystem`).
     pub origin: String,
     /// `l`: Label (`Debian-Security`).
     pub label: String,
@@ -26,16 +26,16 @@ pub struct Release {
     pub base: String,
 }
 
-impl Release {
+impl ArchiveRelease {
     /// Returns the length of the archive's base URI if `uri` lies below it.
-    pub(super) fn reach(&self, uri: &str) -> Option<usize> {
+    pub(super) fn matching_base_len(&self, uri: &str) -> Option<usize> {
         let base = self.base.trim_end_matches('/');
         let rest = uri.strip_prefix(base).filter(|_| !base.is_empty())?;
         rest.starts_with('/').then_some(base.len())
     }
 }
 
-impl fmt::Display for Release {
+impl fmt::Display for ArchiveRelease {
     /// Formats the archive as an origin pattern: `o=Debian,n=bookworm,l=Debian`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [("o", &self.origin), ("n", &self.codename), ("l", &self.label)];
@@ -48,7 +48,7 @@ impl fmt::Display for Release {
 
 /// A field of an [`ArchiveRelease`] that an origin pattern can match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Field {
+enum ReleaseField {
     Origin,
     Label,
     Suite,
@@ -57,9 +57,9 @@ enum Field {
     Site,
 }
 
-impl Field {
+impl ReleaseField {
     /// Parses a field name, in the short or long form that apt's own patterns use.
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "o" | "origin" => Self::Origin,
             "l" | "label" => Self::Label,
@@ -71,7 +71,7 @@ impl Field {
         })
     }
 
-    fn of(self, release: &Release) -> &str {
+    fn value_in(self, release: &ArchiveRelease) -> &str {
         match self {
             Self::Origin => &release.origin,
             Self::Label => &release.label,
@@ -86,7 +86,7 @@ impl Field {
 /// A pattern that selects archives by their Release fields: `o=Debian,n=${codename}-security`.
 /// Every part must match. `*` is a wildcard, and `\\,` is a literal comma.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pattern(Vec<(Field, String)>);
+pub struct OriginPattern(Vec<(ReleaseField, String)>);
 
 /// Why a string is not a valid [`OriginPattern`].
 #[derive(Debug, thiserror::Error)]
@@ -101,13 +101,13 @@ pub enum PatternError {
     UnknownVariable(String),
 }
 
-impl Pattern {
+impl OriginPattern {
     /// Parses an origin pattern from comma-separated `key=glob` parts.
     pub fn parse(text: &str) -> Result<Self, PatternError> {
         let part = |part: &str| {
             let (key, glob) =
                 part.split_once('=').ok_or_else(|| PatternError::NoEqualsSign(part.to_owned()))?;
-            let field = Field::named(key.trim());
+            let field = ReleaseField::from_name(key.trim());
             let field = field.ok_or_else(|| PatternError::UnknownField(key.trim().to_owned()))?;
             let glob = glob.trim();
             if glob.is_empty() {
@@ -127,13 +127,13 @@ impl Pattern {
     /// Returns whether the archive `release` matches the pattern. `distribution` supplies the
     /// values of variables.
     #[must_use]
-    pub fn matches(&self, release: &Release, distribution: &Distribution) -> bool {
-        let part = |(field, glob): &(Field, String)| {
-            let glob = distribution.fill_in(glob);
+    pub fn matches(&self, release: &ArchiveRelease, distribution: &Distribution) -> bool {
+        let part = |(field, glob): &(ReleaseField, String)| {
+            let glob = distribution.expand_variables(glob);
             match field {
                 // An archive with a mirror list has several sites.
-                Field::Site => release.site.split(' ').any(|site| matches(&glob, site)),
-                _ => matches(&glob, field.of(release)),
+                ReleaseField::Site => release.site.split(' ').any(|site| matches(&glob, site)),
+                _ => matches(&glob, field.value_in(release)),
             }
         };
         self.0.iter().all(part)
@@ -207,18 +207,18 @@ impl Distribution {
     /// Returns patterns for the distribution's regular archives and for its security archives. A
     /// derivative also uses the archives of its base if os-release names the base release.
     /// Otherwise it is assumed to have rebuilt all packages.
-    fn archives(&self) -> (Vec<String>, Vec<String>) {
-        let of = |id: &str, codename: &str| {
+    fn archive_patterns(&self) -> (Vec<String>, Vec<String>) {
+        let patterns_for = |id: &str, codename: &str| {
             let fill = |patterns: &[&str]| -> Vec<String> {
                 patterns.iter().map(|text| text.replace("${codename}", codename)).collect()
             };
-            let (release, security) = known(id);
+            let (release, security) = builtin_archive_patterns(id);
             (fill(release), fill(security))
         };
-        let made_from = ["ubuntu", "debian"].into_iter().find(|id| self.is_like(id));
-        let Some(made_from) = made_from else { return (Vec::new(), Vec::new()) };
+        let base_id = ["ubuntu", "debian"].into_iter().find(|id| self.is_like(id));
+        let Some(base_id) = base_id else { return (Vec::new(), Vec::new()) };
         if ["ubuntu", "debian"].contains(&self.id.as_str()) {
-            let (mut release, security) = of(&self.id, "${codename}");
+            let (mut release, security) = patterns_for(&self.id, "${codename}");
             // Debian unstable ships the os-release of testing, but its archive has the codename
             // `sid`.
             if self.id == "debian" && self.version.is_empty() {
@@ -232,12 +232,15 @@ impl Distribution {
         let own = names.iter().flat_map(|name| {
             ["", "-updates", "-security"].map(|end| format!("o={name},n=${{codename}}{end}"))
         });
-        let (release, security) =
-            if self.base.is_empty() { (Vec::new(), Vec::new()) } else { of(made_from, &self.base) };
+        let (release, security) = if self.base.is_empty() {
+            (Vec::new(), Vec::new())
+        } else {
+            patterns_for(base_id, &self.base)
+        };
         (own.chain(release).collect(), security)
     }
 
-    fn fill_in(&self, glob: &str) -> String {
+    fn expand_variables(&self, glob: &str) -> String {
         glob.replace("${distro_codename}", &self.codename)
             .replace("${codename}", &self.codename)
             .replace("${distro_id}", self.origin())
@@ -245,7 +248,7 @@ impl Distribution {
 }
 
 /// Returns patterns for the regular archives and the security archives of Debian or Ubuntu.
-fn known(id: &str) -> (&'static [&'static str], &'static [&'static str]) {
+fn builtin_archive_patterns(id: &str) -> (&'static [&'static str], &'static [&'static str]) {
     match id {
         "debian" => (
             &["o=Debian,n=${codename}", "o=Debian,n=${codename}-updates"],
@@ -305,13 +308,13 @@ pub enum OriginsError {
 
 impl Origins {
     /// The keywords that `packages.origins` accepts, each with its value.
-    pub const WORDS: [(&'static str, Self); 3] =
+    pub const KEYWORDS: [(&'static str, Self); 3] =
         [("distribution", Self::Distribution), ("security", Self::Security), ("all", Self::All)];
 
     /// Parses a keyword that appears in a list of patterns. `all` is not valid there.
     #[must_use]
-    pub fn in_list(text: &str) -> Option<Self> {
-        let found = Self::WORDS.into_iter().find(|(word, _)| *word == text);
+    pub fn from_list_keyword(text: &str) -> Option<Self> {
+        let found = Self::KEYWORDS.into_iter().find(|(word, _)| *word == text);
         found.map(|(_, origins)| origins).filter(|origins| *origins != Self::All)
     }
 
@@ -322,10 +325,10 @@ impl Origins {
     pub(super) fn patterns(
         &self,
         distribution: &Distribution,
-    ) -> Result<Option<Vec<Pattern>>, OriginsError> {
-        let texts = self.texts(distribution)?;
-        let patterns = texts.iter().flatten().map(|text| Pattern::parse(text));
-        let patterns: Vec<Pattern> = patterns.collect::<Result<_, _>>()?;
+    ) -> Result<Option<Vec<OriginPattern>>, OriginsError> {
+        let texts = self.pattern_strings(distribution)?;
+        let patterns = texts.iter().flatten().map(|text| OriginPattern::parse(text));
+        let patterns: Vec<OriginPattern> = patterns.collect::<Result<_, _>>()?;
         Ok(texts.is_some().then_some(patterns))
     }
 
@@ -334,13 +337,18 @@ impl Origins {
     ///
     /// # Errors
     /// If the distribution's archives are unknown.
-    pub fn texts(&self, distribution: &Distribution) -> Result<Option<Vec<String>>, OriginsError> {
-        let (release, security) = distribution.archives();
+    pub fn pattern_strings(
+        &self,
+        distribution: &Distribution,
+    ) -> Result<Option<Vec<String>>, OriginsError> {
+        let (release, security) = distribution.archive_patterns();
         let texts: Vec<String> = match self {
             Self::All => return Ok(None),
             Self::Patterns(patterns) => {
-                let each = patterns.iter().map(|text| match Self::in_list(text) {
-                    Some(word) => word.texts(distribution).map(Option::unwrap_or_default),
+                let each = patterns.iter().map(|text| match Self::from_list_keyword(text) {
+                    Some(keyword) => {
+                        keyword.pattern_strings(distribution).map(Option::unwrap_or_default)
+                    }
                     None => Ok(vec![text.clone()]),
                 });
                 each.collect::<Result<Vec<_>, _>>()?.concat()

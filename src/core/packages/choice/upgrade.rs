@@ -10,23 +10,23 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Distribution, Release, code::Code, objection::Objection};
+use super::{ArchiveRelease, Distribution, code::KeepBackCode, kept_back::KeepBackReason};
 
 /// Schema version of [`ReleaseState`].
 pub const SCHEMA: u32 = 1;
 /// The lowest pin priority at which apt upgrades from an archive automatically.
-const AUTOMATIC: i32 = 101;
+const MIN_AUTOMATIC_PRIORITY: i32 = 101;
 /// Minimum number of packages needed to infer a release upgrade from their versions.
-const ENOUGH: usize = 50;
+const MIN_PACKAGES_TO_COMPARE: usize = 50;
 /// A release upgrade is assumed if one in this many packages has a different upstream version. A
 /// stable release changes far fewer in its whole lifetime.
-const MANY: usize = 4;
+const OUTDATED_SHARE_DIVISOR: usize = 4;
 
 /// An archive in apt's sources, with its version and pin priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Source {
+pub struct ConfiguredArchive {
     /// The fields of the archive's Release file.
-    pub release: Release,
+    pub release: ArchiveRelease,
     /// `v`: Version (`12.4`); testing and unstable have none.
     pub version: String,
     /// The pin priority that apt gives to versions from this archive.
@@ -36,41 +36,43 @@ pub struct Source {
 /// The distribution releases that this machine uses, and any unfinished upgrade. The executor
 /// stores this on disk between checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Memory {
+pub struct ReleaseState {
     schema: u32,
     /// The codename in os-release.
     codename: String,
     /// os-release had no `VERSION_ID`, as on Debian testing or unstable, where a change of codename
     /// is normal.
     #[serde(default)]
-    #[serde(rename = "rolls")] rolls: bool,
+    #[serde(rename = "rolls")]
+    is_rolling: bool,
     /// Codenames of the distribution releases that packages came from.
     releases: BTreeSet<String>,
     /// The release upgrade that has begun since the other fields were recorded.
     #[serde(default)]
-    upgrade: Option<Upgrade>,
+    upgrade: Option<ReleaseUpgrade>,
     /// The last confirmation by an administrator that a release upgrade was done.
     #[serde(default)]
-    confirmed: Option<Confirmed>,
+    confirmed: Option<UpgradeConfirmation>,
 }
 
 /// An upgrade to another distribution release that has begun and is not confirmed as done.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upgrade {
+pub struct ReleaseUpgrade {
     /// Codename of the old release. Empty if lockkeeper never saw it.
     pub from: String,
     /// Codenames of the new releases, usually just one.
     pub to: BTreeSet<String>,
     /// The codename in os-release before the upgrade. Empty if lockkeeper never saw it.
     #[serde(default)]
-    #[serde(rename = "home")] pub home: String,
+    #[serde(rename = "home")]
+    pub original_codename: String,
     /// No source offers the running release any more, but the upgrade itself has not started.
     #[serde(default)]
     pub stranded: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Confirmed {
+struct UpgradeConfirmation {
     release: String,
     by: String,
     at: Timestamp,
@@ -79,7 +81,7 @@ struct Confirmed {
 /// Counts of installed packages, by how their versions compare with the archives of the new
 /// release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ages {
+pub struct VersionCounts {
     /// Number of packages whose installed version is in the new release's archives.
     pub current: usize,
     /// Number of packages for which the new release's archives have only a newer version.
@@ -89,16 +91,16 @@ pub struct Ages {
     pub outdated: usize,
 }
 
-impl Ages {
+impl VersionCounts {
     /// Counts a package that is older than its version in the new release.
     pub fn add_older(&mut self, installed: &str, newer: &str) {
         self.older += 1;
-        self.outdated += usize::from(program(installed) != program(newer));
+        self.outdated += usize::from(upstream_version(installed) != upstream_version(newer));
     }
 }
 
 /// Extracts the upstream version: `1:9.18.28+dfsg-1~deb12u2` → `9.18.28`.
-fn program(version: &str) -> &str {
+fn upstream_version(version: &str) -> &str {
     let version = version.split_once(':').map_or(version, |(_, rest)| rest);
     let upstream = version.rsplit_once('-').map_or(version, |(upstream, _)| upstream);
     let upstream = upstream.split(['+', '~']).next().unwrap_or(upstream);
@@ -106,62 +108,77 @@ fn program(version: &str) -> &str {
 }
 
 /// Strips the suffix from a codename: `bookworm-security` → `bookworm`.
-fn plain(codename: &str) -> &str {
+fn bare_codename(codename: &str) -> &str {
     codename.split(['-', '/']).next().unwrap_or(codename)
 }
 
 /// Splits a release version into its numbers: `12.4` → `[12, 4]`.
-fn numbers(version: &str) -> Vec<u32> {
+fn version_numbers(version: &str) -> Vec<u32> {
     version.split('.').map_while(|part| part.split('-').next()?.parse().ok()).collect()
 }
 
 /// A comparison of the current os-release and apt sources with the stored [`ReleaseState`].
 #[derive(Debug)]
-pub struct Look {
-    before: Option<Memory>,
-    now: Memory,
+pub struct ReleaseComparison {
+    before: Option<ReleaseState>,
+    now: ReleaseState,
     /// The releases that the machine may be upgrading to. Empty if nothing has changed.
     to: BTreeSet<String>,
     /// The releases in `to` have newly appeared. If false, only the installed versions can reveal
     /// an upgrade.
-    is_news: bool,
+    has_new_release: bool,
 }
 
-impl Look {
+impl ReleaseComparison {
     /// Compares the stored state `before` with the current distribution and sources.
     #[must_use]
-    pub fn new(before: Option<Memory>, distribution: &Distribution, sources: &[Source]) -> Self {
-        let codename = plain(&distribution.codename).to_owned();
-        let rolls = distribution.version.is_empty();
-        let home = before.as_ref().map_or(&codename, |memory| &memory.codename);
+    pub fn new(
+        before: Option<ReleaseState>,
+        distribution: &Distribution,
+        sources: &[ConfiguredArchive],
+    ) -> Self {
+        let codename = bare_codename(&distribution.codename).to_owned();
+        let is_rolling = distribution.version.is_empty();
+        let original_codename = before.as_ref().map_or(&codename, |memory| &memory.codename);
         let known =
             before.as_ref().map(|memory| &memory.releases).filter(|known| !known.is_empty());
-        let is_known = |source: &Source| {
-            let release = plain(&source.release.codename);
+        let is_known = |source: &ConfiguredArchive| {
+            let release = bare_codename(&source.release.codename);
             match known {
                 Some(known) => known.contains(release),
-                None => distribution.expects(&source.release, home).is_none_or(|it| it == release),
+                None => distribution
+                    .expected_codename(&source.release, original_codename)
+                    .is_none_or(|expected| expected == release),
             }
         };
-        let release = |source: &Source| plain(&source.release.codename).to_owned();
-        let own: Vec<&Source> = sources
+        let release =
+            |source: &ConfiguredArchive| bare_codename(&source.release.codename).to_owned();
+        let distribution_sources: Vec<&ConfiguredArchive> = sources
             .iter()
-            .filter(|source| distribution.is_base(&source.release) && !release(source).is_empty())
+            .filter(|source| {
+                distribution.is_own_or_base_archive(&source.release) && !release(source).is_empty()
+            })
             .collect();
-        let best = |of: &dyn Fn(&Source) -> bool| {
-            own.iter().filter(|source| of(source)).map(|source| source.priority).max()
+        let highest_priority = |is_included: &dyn Fn(&ConfiguredArchive) -> bool| {
+            distribution_sources
+                .iter()
+                .filter(|source| is_included(source))
+                .map(|source| source.priority)
+                .max()
         };
-        let at_home = own.iter().any(|source| release(source) == codename);
-        let is_chosen = |source: &Source| {
-            let same = |other: &Source| release(other) == release(source);
-            let known =
-                |other: &Source| is_known(other) && other.release.origin == source.release.origin;
+        let has_running_release =
+            distribution_sources.iter().any(|source| release(source) == codename);
+        let is_chosen = |source: &ConfiguredArchive| {
+            let same = |other: &ConfiguredArchive| release(other) == release(source);
+            let known = |other: &ConfiguredArchive| {
+                is_known(other) && other.release.origin == source.release.origin
+            };
             // A release with a lower priority than the current one is a source for single packages,
             // not an upgrade target.
-            best(&same) >= best(&known).max(Some(AUTOMATIC))
-                && !(at_home && distribution.is_newer_than(source))
+            highest_priority(&same) >= highest_priority(&known).max(Some(MIN_AUTOMATIC_PRIORITY))
+                && !(has_running_release && distribution.is_newer_than(source))
         };
-        let offered: BTreeSet<(String, bool)> = own
+        let offered: BTreeSet<(String, bool)> = distribution_sources
             .iter()
             .filter(|source| is_known(source) || is_chosen(source))
             .map(|source| (release(source), is_known(source)))
@@ -172,29 +189,35 @@ impl Look {
             .map(|(release, _)| release.clone())
             .collect();
         let releases: BTreeSet<String> = offered.into_iter().map(|(release, _)| release).collect();
-        if *home != codename && !known.is_some_and(|known| known.contains(&codename)) {
+        if *original_codename != codename && !known.is_some_and(|known| known.contains(&codename)) {
             to.insert(codename.clone());
         }
         to.remove("");
-        if rolls && before.as_ref().is_none_or(|memory| memory.rolls) {
+        if is_rolling && before.as_ref().is_none_or(|memory| memory.is_rolling) {
             to.clear();
         }
-        let is_news = !to.is_empty();
-        if known.is_none() && !is_news && !rolls {
+        let has_new_release = !to.is_empty();
+        if known.is_none() && !has_new_release && !is_rolling {
             to.clone_from(&releases);
         }
         let releases = match known {
             Some(known) if releases.is_empty() => known.clone(),
             _ => releases,
         };
-        let now = Memory { schema: SCHEMA, codename, rolls, releases, ..Memory::default() };
-        Self { before, now, to, is_news }
+        let now = ReleaseState {
+            schema: SCHEMA,
+            codename,
+            is_rolling,
+            releases,
+            ..ReleaseState::default()
+        };
+        Self { before, now, to, has_new_release }
     }
 
     /// Returns the releases that the installed packages must be compared with, or `None` if no
     /// comparison is needed.
     #[must_use]
-    pub fn in_question(&self) -> Option<&BTreeSet<String>> {
+    pub fn possible_targets(&self) -> Option<&BTreeSet<String>> {
         (!self.to.is_empty()).then_some(&self.to)
     }
 
@@ -202,37 +225,42 @@ impl Look {
     /// compares the installed packages with the [possible targets](Self::possible_targets).
     /// `unfinished` means that dpkg has work left to do.
     #[must_use]
-    pub fn judge(self, ages: Ages, unfinished: bool) -> Memory {
-        let Self { before, now, to, is_news } = self;
-        let under_way = if is_news {
+    pub fn into_state(self, counts: VersionCounts, unfinished: bool) -> ReleaseState {
+        let Self { before, now, to, has_new_release } = self;
+        let under_way = if has_new_release {
             // The upgrade is complete once no package of the old release is left.
-            ages.current == 0 || ages.older > 0 || unfinished
+            counts.current == 0 || counts.older > 0 || unfinished
         } else {
             !to.is_empty()
-                && ages.current + ages.older >= ENOUGH
-                && ages.outdated * MANY >= ages.current + ages.older
+                && counts.current + counts.older >= MIN_PACKAGES_TO_COMPARE
+                && counts.outdated * OUTDATED_SHARE_DIVISOR >= counts.current + counts.older
         };
         let confirmed = before.as_ref().and_then(|memory| memory.confirmed.clone());
         if !under_way {
-            return Memory { confirmed, ..now };
+            return ReleaseState { confirmed, ..now };
         }
-        let home = match &before {
+        let original_codename = match &before {
             Some(memory) => memory.codename.clone(),
-            None if is_news => now.codename.clone(),
+            None if has_new_release => now.codename.clone(),
             None => String::new(),
         };
         // A derivative's codename differs from that of the base release that is being replaced.
-        let known = before.as_ref().map(|memory| &memory.releases).filter(|it| !it.contains(&home));
+        let known = before
+            .as_ref()
+            .map(|memory| &memory.releases)
+            .filter(|releases| !releases.contains(&original_codename));
         let gone = known.and_then(|known| known.difference(&now.releases).next());
-        let from = gone.unwrap_or(&home).clone();
+        let from = gone.unwrap_or(&original_codename).clone();
         let stranded = from == now.codename && !now.releases.contains(&from);
-        let upgrade = Some(Upgrade { from, to, home, stranded });
+        let upgrade = Some(ReleaseUpgrade { from, to, original_codename, stranded });
         match before {
-            Some(memory) => Memory { upgrade, ..memory },
+            Some(memory) => ReleaseState { upgrade, ..memory },
             // The old release is unknown. Store no releases, or the next check would take the new
             // one for the old.
-            None if is_news => Memory { releases: BTreeSet::new(), upgrade, ..now },
-            None => Memory { codename: String::new(), releases: BTreeSet::new(), upgrade, ..now },
+            None if has_new_release => ReleaseState { releases: BTreeSet::new(), upgrade, ..now },
+            None => {
+                ReleaseState { codename: String::new(), releases: BTreeSet::new(), upgrade, ..now }
+            }
         }
     }
 }
@@ -255,10 +283,10 @@ pub enum ConfirmError {
     },
 }
 
-impl Memory {
+impl ReleaseState {
     /// Returns the release upgrade that is in progress, if any.
     #[must_use]
-    pub fn upgrade(&self) -> Option<&Upgrade> {
+    pub fn upgrade(&self) -> Option<&ReleaseUpgrade> {
         self.upgrade.as_ref()
     }
 
@@ -280,11 +308,12 @@ impl Memory {
         at: Timestamp,
         distribution: &Distribution,
     ) -> Result<bool, ConfirmError> {
-        let Some(upgrade) = self.upgrade.as_ref().filter(|it| it.to.contains(release)) else {
+        let Some(upgrade) = self.upgrade.as_ref().filter(|upgrade| upgrade.to.contains(release))
+        else {
             let known = self.releases.contains(release);
             return if known { Ok(false) } else { Err(ConfirmError::Unknown(release.to_owned())) };
         };
-        let codename = plain(&distribution.codename);
+        let codename = bare_codename(&distribution.codename);
         if codename == upgrade.from {
             return Err(ConfirmError::NotBegun {
                 from: upgrade.from.clone(),
@@ -293,24 +322,25 @@ impl Memory {
         }
         self.releases.extend(upgrade.to.iter().cloned());
         codename.clone_into(&mut self.codename);
-        self.rolls = distribution.version.is_empty();
+        self.is_rolling = distribution.version.is_empty();
         self.upgrade = None;
-        self.confirmed = Some(Confirmed { release: release.to_owned(), by: by.to_owned(), at });
+        self.confirmed =
+            Some(UpgradeConfirmation { release: release.to_owned(), by: by.to_owned(), at });
         Ok(true)
     }
 }
 
-impl Upgrade {
+impl ReleaseUpgrade {
     /// Returns whether `release` is an archive for the new release, from the distribution or from a
     /// third party.
     #[must_use]
-    pub fn brings(&self, release: &Release) -> bool {
-        [&release.codename, &release.suite].iter().any(|name| self.to.contains(plain(name)))
+    pub fn is_target_archive(&self, release: &ArchiveRelease) -> bool {
+        [&release.codename, &release.suite].iter().any(|name| self.to.contains(bare_codename(name)))
     }
 
     /// Returns the reason for keeping back packages of the new release.
     #[must_use]
-    pub fn objection(&self) -> Objection {
+    pub fn keep_back_reason(&self) -> KeepBackReason {
         let Self { from, to, stranded, .. } = self;
         let to = to.iter().map(String::as_str).collect::<Vec<_>>();
         let confirm = format!("`rebootctl allow {}`", to.first().unwrap_or(&""));
@@ -328,28 +358,33 @@ impl Upgrade {
                     installed until an administrator confirms that the upgrade is done ({confirm})"
             )
         };
-        Objection::new(Code::NewRelease, text)
+        KeepBackReason::new(KeepBackCode::NewRelease, text)
     }
 }
 
 impl Distribution {
     /// Returns whether `release` is an archive of this distribution or of one that it derives from.
-    fn is_base(&self, release: &Release) -> bool {
+    fn is_own_or_base_archive(&self, release: &ArchiveRelease) -> bool {
         let same = |name: &str| name.eq_ignore_ascii_case(&release.origin);
         !release.origin.is_empty() && (same(&self.id) || self.like.split_whitespace().any(same))
     }
 
     /// Returns the codename that the archive `release` should have according to os-release, if that
     /// is known.
-    fn expects<'a>(&'a self, release: &Release, home: &'a str) -> Option<&'a str> {
+    fn expected_codename<'a>(
+        &'a self,
+        release: &ArchiveRelease,
+        own_codename: &'a str,
+    ) -> Option<&'a str> {
         let own = self.id.eq_ignore_ascii_case(&release.origin);
-        Some(if own { home } else { plain(&self.base) }).filter(|name| !name.is_empty())
+        Some(if own { own_codename } else { bare_codename(&self.base) })
+            .filter(|name| !name.is_empty())
     }
 
     /// Returns whether `source` is an archive of an earlier release of this same distribution. Such
     /// a leftover in the sources is harmless.
-    fn is_newer_than(&self, source: &Source) -> bool {
-        let (own, other) = (numbers(&self.version), numbers(&source.version));
+    fn is_newer_than(&self, source: &ConfiguredArchive) -> bool {
+        let (own, other) = (version_numbers(&self.version), version_numbers(&source.version));
         let is_own = self.id.eq_ignore_ascii_case(&source.release.origin);
         is_own && !other.is_empty() && own > other
     }

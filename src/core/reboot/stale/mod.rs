@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::fate::Fate;
+pub use self::action::StaleAction;
 use crate::{
-    cycle::verdict::{Verdict, Word},
+    cycle::verdict::{Verdict, VerdictCode},
     glob::any_matches,
-    reboot::reason::Reason,
+    reboot::reason::RebootReason,
 };
 
-mod classes;
-mod fate;
+mod action;
+mod special_units;
 
 /// The unit of PID 1, the systemd system manager.
-pub const MANAGER: &str = "init.scope";
-pub const AGENT: &str = "lockkeeperd.service";
+pub const SYSTEMD_MANAGER_UNIT: &str = "init.scope";
+pub const AGENT_UNIT: &str = "lockkeeperd.service";
 
 /// A process that still uses a deleted or replaced file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Process {
+pub struct StaleProcess {
     pub pid: u32,
     /// The process name, as the kernel reports it.
     pub name: String,
@@ -33,45 +33,45 @@ pub struct Process {
 
 /// The result of scanning all processes for replaced files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scan {
+pub struct StaleScan {
     /// The processes that use replaced files, ordered by PID.
-    pub stale: Vec<Process>,
+    pub stale: Vec<StaleProcess>,
     /// The number of processes inspected.
-    pub seen: usize,
+    pub inspected: usize,
     /// The number of processes skipped because they have a different root directory, as in
     /// containers.
-    pub elsewhere: usize,
+    pub in_other_root: usize,
     /// The number of processes that could not be inspected for lack of permission.
-    pub hidden: usize,
+    pub inaccessible: usize,
 }
 
 /// The systemd properties of a service that determine whether it can be restarted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct RestartFacts {
     /// The unit's load state, such as `loaded`, `not-found` or `masked`.
-    pub load: String,
+    pub load_state: String,
     /// The service's `Type=`, such as `simple` or `oneshot`.
     pub service_type: String,
-    pub obstacle: Option<Obstacle>,
+    pub obstacle: Option<RestartObstacle>,
     /// Whether the unit file on disk has changed since systemd loaded it.
     pub outdated: bool,
 }
 
 /// Why a service cannot be restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum RestartObstacle {
     /// The unit is transient: it was created at run time, and has no unit file.
     Transient,
     /// The service handles a single socket connection, which a restart would drop.
-    Connection,
+    PerConnection,
     /// The unit sets `RefuseManualStart=` or `RefuseManualStop=`.
-    Refuses,
+    RefusesManualRestart,
 }
 
 /// How lockkeeper handles services that use replaced files (`services.restart`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Mode {
+pub enum StaleRestartMode {
     /// Restart stale services at the end of an update, or reboot for those that cannot be
     /// restarted. This is the default.
     Auto,
@@ -81,7 +81,7 @@ pub enum Mode {
     Off,
 }
 
-impl Mode {
+impl StaleRestartMode {
     pub const ALL: [Self; 3] = [Self::Auto, Self::List, Self::Off];
 
     /// Returns the value as it is written in configuration files.
@@ -98,8 +98,8 @@ impl Mode {
 /// The administrator's settings for stale services. The lists hold unit names, in which `*` is a
 /// wildcard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rules {
-    pub mode: Mode,
+pub struct StaleRestartRules {
+    pub mode: StaleRestartMode,
     /// Units that are never restarted, and never cause a reboot (`services.never`).
     pub never: Vec<String>,
     /// Units that cause a reboot instead of being restarted (`services.by_reboot`).
@@ -118,14 +118,15 @@ pub struct StaleUnit {
     pub processes: Vec<u32>,
     /// A sample of the replaced files that the unit uses.
     pub files: Vec<String>,
-    #[serde(rename = "fate")] pub fate: Fate,
+    #[serde(rename = "fate")]
+    pub action: StaleAction,
     /// The reason for the action, as a sentence fragment. Empty for an ordinary restart.
     pub why: String,
 }
 
 /// All units that use replaced files, and the action chosen for each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct StaleReport {
     /// The stale units, sorted by name.
     pub units: Vec<StaleUnit>,
     /// The number of processes skipped because they have a different root directory, as in
@@ -138,50 +139,54 @@ pub struct Report {
     pub restarted: Vec<String>,
     /// The verdict that says which kind of reboot is planned, if fast reboots are enabled.
     #[serde(default)]
-    #[serde(rename = "way")] pub way: Option<Verdict>,
+    #[serde(rename = "way")]
+    pub reboot_kind: Option<Verdict>,
 }
 
-impl Report {
+impl StaleReport {
     /// Returns the names of the units for which `action` was chosen.
-    pub fn with(&self, fate: Fate) -> impl Iterator<Item = &str> {
-        self.units.iter().filter(move |unit| unit.fate == fate).map(|unit| unit.name.as_str())
+    pub fn units_with_action(&self, action: StaleAction) -> impl Iterator<Item = &str> {
+        self.units.iter().filter(move |unit| unit.action == action).map(|unit| unit.name.as_str())
     }
 
     /// Returns one reboot reason for each unit that needs a reboot. The sentences must be stable,
     /// because unchanged reasons are how the agent detects that a reboot did not help.
     #[must_use]
-    pub fn reasons(&self) -> Vec<String> {
-        let sentence = |name: &str| Reason::Service(name).to_string();
-        self.with(Fate::Reboot).map(sentence).collect()
+    pub fn reboot_reasons(&self) -> Vec<String> {
+        let sentence = |name: &str| RebootReason::Service(name).to_string();
+        self.units_with_action(StaleAction::Reboot).map(sentence).collect()
     }
 }
 
-impl Report {
+impl StaleReport {
     /// Returns the verdicts that list which stale units will be restarted, need a reboot, are left
     /// alone, or were already restarted.
     #[must_use]
     pub fn verdicts(&self) -> Vec<Verdict> {
-        let all = |names: Vec<String>| (!names.is_empty()).then(|| names.join(", "));
-        let with = |fate| self.units.iter().filter(move |unit| unit.fate == fate);
-        let names = |fate| with(fate).map(|unit| unit.name.clone());
-        let whys = |fate| with(fate).map(|unit| format!("{} ({})", unit.name, unit.why)).collect();
-        let due = all(names(Fate::Restart).chain(names(Fate::Reexecute)).collect()).map(|names| {
+        let join = |names: Vec<String>| (!names.is_empty()).then(|| names.join(", "));
+        let units_with = |action| self.units.iter().filter(move |unit| unit.action == action);
+        let names = |action| units_with(action).map(|unit| unit.name.clone());
+        let names_with_reasons = |action| {
+            units_with(action).map(|unit| format!("{} ({})", unit.name, unit.why)).collect()
+        };
+        let due = join(names(StaleAction::Restart).chain(names(StaleAction::Reexecute)).collect()).map(|names| {
             let text = "these services still use replaced files, and will be restarted with the next update";
-            Verdict::new(Word::StaleRestart, format!("{text}: {names}"))
+            Verdict::new(VerdictCode::StaleRestart, format!("{text}: {names}"))
         });
-        let reboot = all(whys(Fate::Reboot)).map(|names| {
+        let reboot = join(names_with_reasons(StaleAction::Reboot)).map(|names| {
             let text = "these services still use replaced files, and need a reboot";
-            Verdict::new(Word::StaleReboot, format!("{text}: {names}"))
+            Verdict::new(VerdictCode::StaleReboot, format!("{text}: {names}"))
         });
-        let left = all(whys(Fate::Leave)).map(|names| {
-            let text = "these services or processes still use replaced files, and will not be restarted";
-            Verdict::new(Word::StaleLeft, format!("{text}: {names}"))
+        let left = join(names_with_reasons(StaleAction::Leave)).map(|names| {
+            let text =
+                "these services or processes still use replaced files, and will not be restarted";
+            Verdict::new(VerdictCode::StaleLeft, format!("{text}: {names}"))
         });
-        let done = all(self.restarted.clone()).map(|names| {
+        let done = join(self.restarted.clone()).map(|names| {
             let text = format!("restarted for the last update: {names}");
-            Verdict::new(Word::Restarted, text)
+            Verdict::new(VerdictCode::Restarted, text)
         });
-        [due, reboot, left, done, self.way.clone()].into_iter().flatten().collect()
+        [due, reboot, left, done, self.reboot_kind.clone()].into_iter().flatten().collect()
     }
 }
 
@@ -189,25 +194,25 @@ impl Report {
 /// services that systemd knows; `restarted` lists the units that were already restarted or
 /// re-executed.
 #[must_use]
-pub fn judge(
-    scan: &Scan,
-    facts: &BTreeMap<String, Facts>,
-    rules: &Rules,
+pub fn classify_stale_units(
+    scan: &StaleScan,
+    facts: &BTreeMap<String, RestartFacts>,
+    rules: &StaleRestartRules,
     restarted: &[String],
-) -> Report {
+) -> StaleReport {
     let mut units: BTreeMap<(String, bool), StaleUnit> = BTreeMap::new();
     for process in &scan.stale {
-        let (name, owned) = match &process.unit {
+        let (name, has_unit) = match &process.unit {
             Some(unit) => (unit.clone(), true),
             None => (process.name.clone(), false),
         };
-        let unit = units.entry((name.clone(), owned)).or_insert_with(|| {
-            let (fate, why) = if owned {
-                fate(&name, facts.get(&name), rules, restarted)
+        let unit = units.entry((name.clone(), has_unit)).or_insert_with(|| {
+            let (action, why) = if has_unit {
+                choose_action(&name, facts.get(&name), rules, restarted)
             } else {
-                (Fate::Leave, "it belongs to no unit".to_owned())
+                (StaleAction::Leave, "it belongs to no unit".to_owned())
             };
-            StaleUnit { name, processes: Vec::new(), files: Vec::new(), fate, why }
+            StaleUnit { name, processes: Vec::new(), files: Vec::new(), action, why }
         });
         unit.processes.push(process.pid);
         if !unit.files.contains(&process.file) {
@@ -216,63 +221,82 @@ pub fn judge(
     }
     let units = units.into_values().collect();
     let restarted = restarted.to_vec();
-    Report { units, elsewhere: scan.elsewhere, hidden: scan.hidden, restarted, way: None }
+    StaleReport {
+        units,
+        elsewhere: scan.in_other_root,
+        hidden: scan.inaccessible,
+        restarted,
+        reboot_kind: None,
+    }
 }
 
-fn fate(name: &str, facts: Option<&Facts>, rules: &Rules, restarted: &[String]) -> (Fate, String) {
-    let (fate, why) = match unlimited(name, facts, rules, restarted) {
-        Ok(fate) => (fate, String::new()),
-        Err((fate, why)) => (fate, why.to_owned()),
+fn choose_action(
+    name: &str,
+    facts: Option<&RestartFacts>,
+    rules: &StaleRestartRules,
+    restarted: &[String],
+) -> (StaleAction, String) {
+    let (action, why) = match action_in_auto_mode(name, facts, rules, restarted) {
+        Ok(action) => (action, String::new()),
+        Err((action, why)) => (action, why.to_owned()),
     };
-    if rules.mode != Mode::Auto && fate != Fate::Leave {
-        return (Fate::Leave, format!("services.restart is \"{}\"", rules.mode.name()));
+    if rules.mode != StaleRestartMode::Auto && action != StaleAction::Leave {
+        return (StaleAction::Leave, format!("services.restart is \"{}\"", rules.mode.name()));
     }
-    (fate, why)
+    (action, why)
 }
 
 /// Chooses a unit's action as if `services.restart` were "auto". Returns `Ok` for an ordinary
 /// restart or re-execution, and `Err` with the action and its reason for an exception.
-fn unlimited(
+fn action_in_auto_mode(
     name: &str,
-    facts: Option<&Facts>,
-    rules: &Rules,
+    facts: Option<&RestartFacts>,
+    rules: &StaleRestartRules,
     restarted: &[String],
-) -> Result<Fate, (Fate, &'static str)> {
-    let again = restarted.iter().any(|unit| unit == name);
-    if name == MANAGER {
+) -> Result<StaleAction, (StaleAction, &'static str)> {
+    let already_restarted = restarted.iter().any(|unit| unit == name);
+    if name == SYSTEMD_MANAGER_UNIT {
         let why = "systemd still uses replaced files after re-executing itself";
-        return if again { Err((Fate::Reboot, why)) } else { Ok(Fate::Reexecute) };
+        return if already_restarted {
+            Err((StaleAction::Reboot, why))
+        } else {
+            Ok(StaleAction::Reexecute)
+        };
     }
     if any_matches(&rules.never, name) {
-        return Err((Fate::Leave, "it is listed in services.never"));
+        return Err((StaleAction::Leave, "it is listed in services.never"));
     }
     if any_matches(&rules.ignore, name) {
-        return Err((Fate::Leave, "it is listed in workloads.ignore"));
+        return Err((StaleAction::Leave, "it is listed in workloads.ignore"));
     }
     if any_matches(&rules.by_reboot, name) {
-        return Err((Fate::Reboot, "it is listed in services.by_reboot"));
+        return Err((StaleAction::Reboot, "it is listed in services.by_reboot"));
     }
-    classes::of(name)?;
-    let Some(facts) = facts else { return Err((Fate::Leave, "systemd does not know it")) };
-    restartable(facts)?;
+    special_units::check_special_unit(name)?;
+    let Some(facts) = facts else { return Err((StaleAction::Leave, "systemd does not know it")) };
+    check_restartable(facts)?;
     let why = "it still uses replaced files after a restart";
-    if again { Err((Fate::Leave, why)) } else { Ok(Fate::Restart) }
+    if already_restarted { Err((StaleAction::Leave, why)) } else { Ok(StaleAction::Restart) }
 }
 
-fn restartable(facts: &Facts) -> Result<(), (Fate, &'static str)> {
-    match facts.load.as_str() {
+fn check_restartable(facts: &RestartFacts) -> Result<(), (StaleAction, &'static str)> {
+    match facts.load_state.as_str() {
         "loaded" => {}
-        "not-found" => return Err((Fate::Leave, "its unit file is gone")),
-        _ => return Err((Fate::Leave, "its unit file cannot be loaded")),
+        "not-found" => return Err((StaleAction::Leave, "its unit file is gone")),
+        _ => return Err((StaleAction::Leave, "its unit file cannot be loaded")),
     }
     if facts.service_type == "oneshot" {
-        return Err((Fate::Leave, "it exits by itself"));
+        return Err((StaleAction::Leave, "it exits by itself"));
     }
     match facts.obstacle {
         None => Ok(()),
-        Some(Obstacle::Transient) => Err((Fate::Leave, "it is a transient unit")),
-        Some(Obstacle::Connection) => Err((Fate::Leave, "it serves a single connection")),
-        Some(Obstacle::Refuses) => Err((Fate::Reboot, "it refuses manual restarts")),
+        Some(RestartObstacle::Transient) => Err((StaleAction::Leave, "it is a transient unit")),
+        Some(RestartObstacle::PerConnection) => {
+            Err((StaleAction::Leave, "it serves a single connection"))
+        }
+        Some(RestartObstacle::RefusesManualRestart) => {
+            Err((StaleAction::Reboot, "it refuses manual restarts"))
+        }
     }
 }
 
@@ -280,37 +304,47 @@ fn restartable(facts: &Facts) -> Result<(), (Fate, &'static str)> {
 mod tests {
     use super::*;
 
-    fn rules() -> Rules {
-        let words = |list: &[&str]| list.iter().map(|w| (*w).to_owned()).collect();
-        Rules {
-            mode: Mode::Auto,
-            never: words(&["sql*"]),
-            by_reboot: words(&["mail.service"]),
-            ignore: words(&["scratch.service"]),
+    fn rules() -> StaleRestartRules {
+        let patterns = |list: &[&str]| list.iter().map(|w| (*w).to_owned()).collect();
+        StaleRestartRules {
+            mode: StaleRestartMode::Auto,
+            never: patterns(&["sql*"]),
+            by_reboot: patterns(&["mail.service"]),
+            ignore: patterns(&["scratch.service"]),
         }
     }
 
-    fn loaded() -> Facts {
-        Facts { load: "loaded".into(), service_type: "simple".into(), ..Facts::default() }
+    fn loaded_service() -> RestartFacts {
+        RestartFacts {
+            load_state: "loaded".into(),
+            service_type: "simple".into(),
+            ..RestartFacts::default()
+        }
     }
 
-    fn blocked(obstacle: Obstacle) -> Facts {
-        Facts { obstacle: Some(obstacle), ..loaded() }
+    fn service_with_obstacle(obstacle: RestartObstacle) -> RestartFacts {
+        RestartFacts { obstacle: Some(obstacle), ..loaded_service() }
     }
 
-    fn process(pid: u32, unit: Option<&str>, file: &str) -> Process {
-        Process { pid, name: "proc".into(), unit: unit.map(str::to_owned), file: file.into() }
+    fn process(pid: u32, unit: Option<&str>, file: &str) -> StaleProcess {
+        StaleProcess { pid, name: "proc".into(), unit: unit.map(str::to_owned), file: file.into() }
     }
 
-    fn decided(name: &str, facts: Option<Facts>, rules: &Rules, restarted: &[String]) -> StaleUnit {
-        let scan = Scan { stale: vec![process(7, Some(name), "/lib/a")], ..Scan::default() };
+    fn classify_unit(
+        name: &str,
+        facts: Option<RestartFacts>,
+        rules: &StaleRestartRules,
+        restarted: &[String],
+    ) -> StaleUnit {
+        let scan =
+            StaleScan { stale: vec![process(7, Some(name), "/lib/a")], ..StaleScan::default() };
         let facts = facts.map(|facts| (name.to_owned(), facts)).into_iter().collect();
-        judge(&scan, &facts, rules, restarted).units.remove(0)
+        classify_stale_units(&scan, &facts, rules, restarted).units.remove(0)
     }
 
     #[test]
-    fn each_unit_has_its_fate() {
-        use Fate::{Leave, Reboot, Reexecute, Restart};
+    fn action_is_chosen_by_unit_name() {
+        use StaleAction::{Leave, Reboot, Reexecute, Restart};
         for (name, expected) in [
             ("web.service", Restart),
             ("ssh.service", Restart),
@@ -353,50 +387,74 @@ mod tests {
             ("lockkeeper-executor.service", Leave),
             ("lockkeeper-apply-0123456789ab.service", Leave),
         ] {
-            let unit = decided(name, Some(loaded()), &rules(), &[]);
-            assert_eq!(unit.fate, expected, "{unit:?}");
+            let unit = classify_unit(name, Some(loaded_service()), &rules(), &[]);
+            assert_eq!(unit.action, expected, "{unit:?}");
             assert_eq!(unit.why.is_empty(), matches!(expected, Restart | Reexecute), "{unit:?}");
         }
     }
 
     #[test]
-    fn what_cannot_be_restarted_is_told_by_what_systemd_says() {
+    fn systemd_properties_determine_which_units_cannot_be_restarted() {
         for (facts, expected, why) in [
-            (None, Fate::Leave, "does not know"),
-            (Some(Facts { load: "not-found".into(), ..loaded() }), Fate::Leave, "gone"),
-            (Some(Facts { load: "bad-setting".into(), ..loaded() }), Fate::Leave, "cannot be loaded"),
-            (Some(blocked(Obstacle::Transient)), Fate::Leave, "transient"),
-            (Some(Facts { service_type: "oneshot".into(), ..loaded() }), Fate::Leave, "exits"),
-            (Some(blocked(Obstacle::Connection)), Fate::Leave, "connection"),
-            (Some(blocked(Obstacle::Refuses)), Fate::Reboot, "refuses"),
+            (None, StaleAction::Leave, "does not know"),
+            (
+                Some(RestartFacts { load_state: "not-found".into(), ..loaded_service() }),
+                StaleAction::Leave,
+                "gone",
+            ),
+            (
+                Some(RestartFacts { load_state: "bad-setting".into(), ..loaded_service() }),
+                StaleAction::Leave,
+                "cannot be loaded",
+            ),
+            (
+                Some(service_with_obstacle(RestartObstacle::Transient)),
+                StaleAction::Leave,
+                "transient",
+            ),
+            (
+                Some(RestartFacts { service_type: "oneshot".into(), ..loaded_service() }),
+                StaleAction::Leave,
+                "exits",
+            ),
+            (
+                Some(service_with_obstacle(RestartObstacle::PerConnection)),
+                StaleAction::Leave,
+                "connection",
+            ),
+            (
+                Some(service_with_obstacle(RestartObstacle::RefusesManualRestart)),
+                StaleAction::Reboot,
+                "refuses",
+            ),
         ] {
-            let unit = decided("web.service", facts, &rules(), &[]);
-            assert_eq!(unit.fate, expected, "{unit:?}");
+            let unit = classify_unit("web.service", facts, &rules(), &[]);
+            assert_eq!(unit.action, expected, "{unit:?}");
             assert!(unit.why.contains(why), "{unit:?}");
         }
     }
 
     #[test]
     fn nothing_is_restarted_twice_for_one_update() {
-        let restarted = ["web.service".to_owned(), MANAGER.to_owned()];
-        let web = decided("web.service", Some(loaded()), &rules(), &restarted);
-        assert_eq!(web.fate, Fate::Leave);
-        let manager = decided(MANAGER, None, &rules(), &restarted);
-        assert_eq!(manager.fate, Fate::Reboot);
+        let restarted = ["web.service".to_owned(), SYSTEMD_MANAGER_UNIT.to_owned()];
+        let web = classify_unit("web.service", Some(loaded_service()), &rules(), &restarted);
+        assert_eq!(web.action, StaleAction::Leave);
+        let manager = classify_unit(SYSTEMD_MANAGER_UNIT, None, &rules(), &restarted);
+        assert_eq!(manager.action, StaleAction::Reboot);
     }
 
     #[test]
-    fn where_they_are_only_listed_nothing_is_restarted_and_nothing_asks_for_a_reboot() {
-        let rules = Rules { mode: Mode::List, ..rules() };
-        for name in ["web.service", "dbus.service", MANAGER, "mail.service"] {
-            let unit = decided(name, Some(loaded()), &rules, &[]);
-            assert_eq!(unit.fate, Fate::Leave, "{unit:?}");
+    fn list_mode_causes_no_restart_and_no_reboot() {
+        let rules = StaleRestartRules { mode: StaleRestartMode::List, ..rules() };
+        for name in ["web.service", "dbus.service", SYSTEMD_MANAGER_UNIT, "mail.service"] {
+            let unit = classify_unit(name, Some(loaded_service()), &rules, &[]);
+            assert_eq!(unit.action, StaleAction::Leave, "{unit:?}");
             assert!(unit.why.contains("services.restart"), "{unit:?}");
         }
     }
 
     #[test]
-    fn processes_of_one_unit_are_one_finding_and_those_without_stay_apart() {
+    fn processes_are_grouped_by_unit_and_those_without_a_unit_are_listed_separately() {
         let stale = vec![
             process(7, Some("web.service"), "/lib/a"),
             process(9, None, "/lib/a"),
@@ -404,20 +462,24 @@ mod tests {
             process(10, Some("web.service"), "/lib/b"),
             process(11, Some("dbus.service"), "/lib/b"),
         ];
-        let scan = Scan { stale, seen: 40, elsewhere: 3, hidden: 1 };
-        let facts = [("web.service".to_owned(), loaded())].into();
-        let report = judge(&scan, &facts, &rules(), &[]);
+        let scan = StaleScan { stale, inspected: 40, in_other_root: 3, inaccessible: 1 };
+        let facts = [("web.service".to_owned(), loaded_service())].into();
+        let report = classify_stale_units(&scan, &facts, &rules(), &[]);
         let names: Vec<&str> = report.units.iter().map(|unit| unit.name.as_str()).collect();
         assert_eq!(names, ["dbus.service", "proc", "web.service"]);
         assert_eq!(report.units[2].processes, [7, 8, 10]);
         assert_eq!(report.units[2].files, ["/lib/a", "/lib/b"]);
-        assert_eq!(report.units[1].fate, Fate::Leave);
+        assert_eq!(report.units[1].action, StaleAction::Leave);
         assert_eq!((report.elsewhere, report.hidden), (3, 1));
-        assert_eq!(report.reasons(), ["dbus.service still uses files that were replaced"]);
-        assert_eq!(report.with(Fate::Restart).collect::<Vec<_>>(), ["web.service"]);
-        let told: Vec<String> = report.verdicts().into_iter().map(|told| told.text).collect();
+        assert_eq!(report.reboot_reasons(), ["dbus.service still uses files that were replaced"]);
         assert_eq!(
-            told,
+            report.units_with_action(StaleAction::Restart).collect::<Vec<_>>(),
+            ["web.service"]
+        );
+        let texts: Vec<String> =
+            report.verdicts().into_iter().map(|verdict| verdict.text).collect();
+        assert_eq!(
+            texts,
             [
                 "these services still use replaced files, and will be restarted with the next update: web.service",
                 "these services still use replaced files, and need a reboot: dbus.service (a restart would \
@@ -425,7 +487,12 @@ mod tests {
                 "these services or processes still use replaced files, and will not be restarted: proc (it belongs to no unit)",
             ]
         );
-        let done = judge(&Scan::default(), &facts, &rules(), &["web.service".to_owned()]);
+        let done = classify_stale_units(
+            &StaleScan::default(),
+            &facts,
+            &rules(),
+            &["web.service".to_owned()],
+        );
         assert_eq!(done.verdicts()[0].text, "restarted for the last update: web.service");
     }
 }

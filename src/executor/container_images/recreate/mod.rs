@@ -6,115 +6,126 @@
 
 use tracing::{info, warn};
 
-pub(crate) use self::prospects::{Around, fates};
+pub(crate) use self::candidates::{EngineScope, predict_recreation};
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
     container_images::{
-        name::Tag,
-        pull::short,
-        recreate::{Change, CycleState, Journal, Pulled, Remade, Step, in_order},
+        name::ImageTag,
+        pull::short_image_id,
+        recreate::{
+            ContainerImageChange, ContainerToRecreate, CycleState, ImageChangeStep, PulledImage,
+            RecreateJournal, sort_by_dependencies,
+        },
     },
     glob::any_matches,
-    workloads::record::Record,
+    workloads::record::WorkloadRecord,
 };
 
 use self::{
-    journal::{read, write},
-    prospects::prospects,
-    take::Work,
+    candidates::find_candidates,
+    journal::{read_journal, write_journal},
+    recreator::ContainerRecreator,
 };
-use super::moving;
-use crate::{context::Context, error::WorkloadError, rules::Rules, workloads::record_file};
+use super::retag;
+use crate::{
+    context::ExecutorContext, error::WorkloadError, rules::UpdateSettings, workloads::record_file,
+};
 
+mod candidates;
 pub(crate) mod journal;
-mod prospects;
-mod take;
+mod recreator;
 
 /// The reason stored for denying a container image that was healthy, but was part of a failed
 /// update.
-const WITH_IT: &str = "it was part of an update that failed";
+const FAILED_UPDATE_REASON: &str = "it was part of an update that failed";
 
 /// Recreates containers from pulled images in dependency order, once per cycle, after workloads
 /// have been restored. Returns the recreated containers. Unhealthy ones are rolled back to their
 /// old image, which [`verify_recreated`] then reports.
-pub(crate) async fn after_restore(context: &Context) -> Result<Vec<String>, WorkloadError> {
+pub(crate) async fn recreate_containers(
+    context: &ExecutorContext,
+) -> Result<Vec<String>, WorkloadError> {
     let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
     // Reading the journal's cycle needs no lock: only a cycle writes it, and cycles never overlap.
-    if read(context)?.cycle == Some(record.taken) {
-        if read(context)?.changes.is_empty() {
+    if read_journal(context)?.cycle == Some(record.taken) {
+        if read_journal(context)?.changes.is_empty() {
             return Ok(Vec::new());
         }
-        let _turn = context.moving.preempt().await;
-        moving::settle(context).await?;
-        let mut work = Work::new(context, &record, read(context)?).await?;
-        work.finish().await?;
-        work.look_anew().await?;
+        let _guard = context.retag_lock.preempt().await;
+        retag::recover_interrupted_pull(context).await?;
+        let mut recreator =
+            ContainerRecreator::new(context, &record, read_journal(context)?).await?;
+        recreator.recover_interrupted_changes().await?;
+        recreator.refresh_container_ids().await?;
         return Ok(Vec::new());
     }
-    let Some(rules) = Rules::read(&context.config) else { return Ok(Vec::new()) };
-    if rules.containers.update.is_empty() && read(context)?.changes.is_empty() {
+    let Some(rules) = UpdateSettings::read(&context.config_root) else { return Ok(Vec::new()) };
+    if rules.containers.update.is_empty() && read_journal(context)?.changes.is_empty() {
         return Ok(Vec::new());
     }
-    let _turn = context.moving.preempt().await;
-    moving::settle(context).await?;
-    let mut work = Work::new(context, &record, read(context)?).await?;
-    work.finish().await?;
-    let mut changes = plan(context, &record, &work.journal, &rules).await?;
+    let _guard = context.retag_lock.preempt().await;
+    retag::recover_interrupted_pull(context).await?;
+    let mut recreator = ContainerRecreator::new(context, &record, read_journal(context)?).await?;
+    recreator.recover_interrupted_changes().await?;
+    let mut changes = plan_changes(context, &record, &recreator.journal, &rules).await?;
     // Carry over rollbacks that an earlier cycle could not finish.
-    let left = work.journal.left();
-    changes.retain(|change| !left.iter().any(|own| own.is_about(change)));
-    let changes = left.into_iter().chain(in_order(&record, changes)).collect();
-    work.journal.cycle = Some(record.taken);
-    work.journal.changes = changes;
-    work.write()?;
-    work.take_all().await
+    let pending_rollbacks = recreator.journal.pending_rollbacks();
+    changes.retain(|change| !pending_rollbacks.iter().any(|own| own.has_same_reference(change)));
+    let changes =
+        pending_rollbacks.into_iter().chain(sort_by_dependencies(&record, changes)).collect();
+    recreator.journal.cycle = Some(record.taken);
+    recreator.journal.changes = changes;
+    recreator.save_journal()?;
+    recreator.apply_all_changes().await
 }
 
 /// Returns a change for each image tag whose newer pulled image is allowed and has not been denied.
-async fn plan(
-    context: &Context,
-    record: &Record,
-    journal: &Journal,
-    rules: &Rules,
-) -> Result<Vec<Change>, WorkloadError> {
+async fn plan_changes(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    journal: &RecreateJournal,
+    rules: &UpdateSettings,
+) -> Result<Vec<ContainerImageChange>, WorkloadError> {
     let mut changes = Vec::new();
-    let wanted = &rules.containers.update;
-    if wanted.is_empty() {
+    let patterns = &rules.containers.update;
+    if patterns.is_empty() {
         return Ok(changes);
     }
-    let allowed = moving::allowed(context, rules)?;
-    for client in containers::at_work(&context.systemd).await? {
+    let allowed = retag::allowed_images(context, rules)?;
+    for client in containers::connect_active_engines(&context.systemd).await? {
         let engine = client.engine();
-        let all = client.named().await?;
-        let around = Around::new(context, &client, record, &all);
+        let all = client.list_image_usage().await?;
+        let scope = EngineScope::new(context, &client, record, &all);
         for named in &all {
             let reference = &named.reference;
-            let wanted = Tag::of(reference).is_some() && any_matches(wanted, reference);
-            let may =
-                |pulled: &&Pulled| wanted && allowed.allow(reference, pulled.digest.as_deref());
-            let Some(pulled) = journal.pulled(engine, reference).filter(may) else {
+            let wanted = ImageTag::parse(reference).is_some() && any_matches(patterns, reference);
+            let is_allowed = |pulled: &&PulledImage| {
+                wanted && allowed.allows_image(reference, pulled.digest.as_deref())
+            };
+            let Some(pulled) = journal.last_pull(engine, reference).filter(is_allowed) else {
                 continue;
             };
             let new = &pulled.id;
-            let here = client.image(reference).await?.map(|here| here.id);
-            let moved = here.as_ref() != Some(&pulled.stood_for) && here.as_ref() != Some(new);
-            if moved || client.image(new).await?.is_none() {
-                info!(
-                    "{reference} ({engine}) has changed since it was pulled: skipping it"
-                );
+            let current = client.inspect_image(reference).await?.map(|here| here.id);
+            let moved =
+                current.as_ref() != Some(&pulled.previous_id) && current.as_ref() != Some(new);
+            if moved || client.inspect_image(new).await?.is_none() {
+                info!("{reference} ({engine}) has changed since it was pulled: skipping it");
                 continue;
             }
-            if journal.denied(engine, reference, new).is_some() {
+            if journal.denial_reason(engine, reference, new).is_some() {
                 continue;
             }
             let mut containers = Vec::new();
-            for (name, maker) in prospects(&around, named, new).await? {
+            for (name, maker) in find_candidates(&scope, named, new).await? {
                 match maker {
-                    Ok(maker) => containers.push(Remade { name, maker }),
+                    Ok(maker) => containers.push(ContainerToRecreate { name, recreator: maker }),
                     Err(why) => info!("container {name} ({engine}) is not recreated: {why}"),
                 }
             }
-            let ran = |own: &Remade| named.containers.iter().find(|(name, _)| *name == own.name);
+            let ran = |own: &ContainerToRecreate| {
+                named.containers.iter().find(|(name, _)| *name == own.name)
+            };
             let mut old: Vec<&String> =
                 containers.iter().filter_map(ran).map(|(_, id)| id).collect();
             old.dedup();
@@ -127,9 +138,13 @@ async fn plan(
                 continue;
             };
             let (old, new) = (old.clone(), new.clone());
-            info!("{reference} ({engine}): updating from image {} to {}", short(&old), short(&new));
-            let (reference, step) = (reference.clone(), Step::Planned);
-            changes.push(Change { engine, reference, old, new, containers, step });
+            info!(
+                "{reference} ({engine}): updating from image {} to {}",
+                short_image_id(&old),
+                short_image_id(&new)
+            );
+            let (reference, step) = (reference.clone(), ImageChangeStep::Planned);
+            changes.push(ContainerImageChange { engine, reference, old, new, containers, step });
         }
     }
     Ok(changes)
@@ -137,63 +152,70 @@ async fn plan(
 
 /// Checks the recreated containers and rolls unhealthy ones back to their old image. In a failed
 /// cycle, rolls back all of them. Returns the failure messages from [`Journal::failing`].
-pub async fn verify(context: &Context, cycle: CycleState) -> Result<Vec<String>, WorkloadError> {
+pub async fn verify_recreated(
+    context: &ExecutorContext,
+    cycle: CycleState,
+) -> Result<Vec<String>, WorkloadError> {
     let failed = matches!(cycle, CycleState::Failed);
     let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
-    let journal = read(context)?;
+    let journal = read_journal(context)?;
     let begun = journal.cycle == Some(record.taken);
     if (!begun && !failed) || (begun && journal.changes.is_empty()) {
         return Ok(Vec::new());
     }
     // A failed machine is verified often, so cancel a running pull only if a container may need a
     // rollback.
-    let is_taken = |change: &Change| matches!(change.step, Step::Taken { .. });
-    let turn = if !begun || journal.changes.iter().any(is_taken) {
-        Some(context.moving.preempt().await)
+    let is_taken =
+        |change: &ContainerImageChange| matches!(change.step, ImageChangeStep::Applied { .. });
+    let guard = if !begun || journal.changes.iter().any(is_taken) {
+        Some(context.retag_lock.preempt().await)
     } else {
-        context.moving.try_lock()
+        context.retag_lock.try_lock()
     };
-    let Some(_turn) = turn else { return Ok(journal.failing(cycle)) };
-    let mut work = Work::new(context, &record, read(context)?).await?;
-    work.finish().await?;
+    let Some(_guard) = guard else { return Ok(journal.failure_messages(cycle)) };
+    let mut recreator = ContainerRecreator::new(context, &record, read_journal(context)?).await?;
+    recreator.recover_interrupted_changes().await?;
     if !begun {
         // Mark the failed cycle as handled, so that it recreates no containers later.
-        work.journal.settle();
-        work.journal.cycle = Some(record.taken);
-        work.write()?;
+        recreator.journal.finish_cycle();
+        recreator.journal.cycle = Some(record.taken);
+        recreator.save_journal()?;
         return Ok(Vec::new());
     }
-    for at in 0..work.journal.changes.len() {
+    for index in 0..recreator.journal.changes.len() {
         let why = if failed {
-            Some(WITH_IT.to_owned())
+            Some(FAILED_UPDATE_REASON.to_owned())
         } else {
-            work.wrong(at).await.map(|why| why.to_string())
+            recreator.find_failure(index).await.map(|why| why.to_string())
         };
-        if let Some(why) = why.filter(|_| is_taken(&work.journal.changes[at])) {
-            work.go_back(at, Some(why)).await?;
+        if let Some(why) = why.filter(|_| is_taken(&recreator.journal.changes[index])) {
+            recreator.roll_back(index, Some(why)).await?;
         }
     }
-    Ok(work.journal.failing(cycle))
+    Ok(recreator.journal.failure_messages(cycle))
 }
 
 /// Accepts the recreated containers after a successful cycle, by clearing their changes from the
 /// journal.
-pub fn settle(context: &Context) -> Result<(), WorkloadError> {
+pub fn confirm_recreated(context: &ExecutorContext) -> Result<(), WorkloadError> {
     // If a pull holds the lock, no container was recreated, so there is nothing to confirm.
-    let Some(_turn) = context.moving.try_lock() else { return Ok(()) };
-    let mut journal = read(context)?;
-    if journal.settle() {
-        write(context, &journal)?;
+    let Some(_guard) = context.retag_lock.try_lock() else { return Ok(()) };
+    let mut journal = read_journal(context)?;
+    if journal.finish_cycle() {
+        write_journal(context, &journal)?;
     }
     Ok(())
 }
 
 /// Records in the journal which image was pulled for a tag. The caller must hold the retag lock.
-pub(crate) fn note_pulled(context: &Context, pulled: Pulled) -> Result<(), WorkloadError> {
-    let mut journal = read(context)?;
-    if journal.pulled(pulled.engine, &pulled.reference) != Some(&pulled) {
-        journal.note_pulled(pulled);
-        write(context, &journal)?;
+pub(crate) fn record_pulled_image(
+    context: &ExecutorContext,
+    pulled: PulledImage,
+) -> Result<(), WorkloadError> {
+    let mut journal = read_journal(context)?;
+    if journal.last_pull(pulled.engine, &pulled.reference) != Some(&pulled) {
+        journal.record_pull(pulled);
+        write_journal(context, &journal)?;
     }
     Ok(())
 }

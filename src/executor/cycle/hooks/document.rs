@@ -1,10 +1,10 @@
 //! The input for hooks: a JSON document on standard input, with its main fields repeated as
 //! environment variables for shell scripts. docs/hooks.md describes both.
 
-use lockkeeper_api::{executor::Cycle, rollback::Change};
+use lockkeeper_api::{executor::HookCycleInfo, rollback::RollbackChange};
 use lockkeeper_config as config;
 use lockkeeper_core::{
-    cycle::{hook::Point, state::Cause},
+    cycle::{hook::HookPoint, state::FailureCause},
     error::chain,
     packages::plan::PlanId,
 };
@@ -12,14 +12,14 @@ use lockkeeper_host::{boot, node};
 use lockkeeper_packages::plans;
 use serde::Serialize;
 
-use crate::{context::Context, error::WorkloadError};
+use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// The schema version of the JSON document that hooks receive.
 const SCHEMA: u32 = 1;
 
 /// A package change as listed in the JSON input for hooks.
 #[derive(Serialize)]
-struct Package {
+struct HookPackage {
     name: String,
     arch: String,
     from: Option<String>,
@@ -27,9 +27,9 @@ struct Package {
 }
 
 #[derive(Serialize)]
-struct Fields<'a> {
+struct HookDocument<'a> {
     schema: u32,
-    hook: Point,
+    hook: HookPoint,
     node: String,
     name: String,
     groups: Vec<String>,
@@ -40,55 +40,65 @@ struct Fields<'a> {
     plan: Option<&'a str>,
     rollback: bool,
     image: Option<&'a str>,
-    packages: Option<Vec<Package>>,
-    cause: Option<Cause>,
+    packages: Option<Vec<HookPackage>>,
+    cause: Option<FailureCause>,
     failing: Option<&'a str>,
 }
 
 /// The serialized JSON document and the environment variables that are passed to a hook.
-pub(super) struct Document {
-    text: String,
+pub(super) struct HookInput {
+    json: String,
     environment: Vec<String>,
 }
 
-impl Document {
+impl HookInput {
     /// Builds the input for the hooks of `point`. The node's identity and the plan's contents come
     /// from the executor's own sources, not from the agent.
-    pub fn of(context: &Context, point: Point, cycle: &Cycle) -> Result<Self, WorkloadError> {
+    pub fn build(
+        context: &ExecutorContext,
+        point: HookPoint,
+        cycle: &HookCycleInfo,
+    ) -> Result<Self, WorkloadError> {
         let plan = cycle.plan.as_ref().map(|id| plans::load(&context.layout, id));
         let plan = plan.and_then(|loaded| {
             loaded
-                .inspect_err(|error| tracing::warn!("cannot load the plan, so hooks receive no package list: {}", chain(error)))
+                .inspect_err(|error| {
+                    tracing::warn!(
+                        "cannot load the plan, so hooks receive no package list: {}",
+                        chain(error)
+                    )
+                })
                 .ok()
         });
         let image = plan.as_ref().and_then(|plan| plan.image.clone());
-        let asks =
-            image.is_some() || plan.as_ref().is_some_and(|plan| !plan.reboot_expected().is_empty());
+        let plan_needs_reboot = image.is_some()
+            || plan.as_ref().is_some_and(|plan| !plan.packages_needing_reboot().is_empty());
         let packages = plan.map(|plan| {
             if cycle.rollback {
-                let installed =
-                    |Change { name, arch, from, to }| Some(Package { name, arch, from, to: to? });
-                return Change::reversing(&plan).into_iter().filter_map(installed).collect();
+                let installed = |RollbackChange { name, arch, from, to }| {
+                    Some(HookPackage { name, arch, from, to: to? })
+                };
+                return RollbackChange::for_plan(&plan).into_iter().filter_map(installed).collect();
             }
-            let one = |p: lockkeeper_core::packages::plan::PackageChange| Package {
+            let to_hook_package = |p: lockkeeper_core::packages::plan::PackageChange| HookPackage {
                 name: p.name,
                 arch: p.arch,
                 from: p.from,
                 to: p.to,
             };
-            plan.packages.into_iter().map(one).collect()
+            plan.packages.into_iter().map(to_hook_package).collect()
         });
-        let fields = Fields {
+        let fields = HookDocument {
             schema: SCHEMA,
             hook: point,
             node: node::id()?,
-            name: node::name()?,
-            groups: config::load(&context.config)
+            name: node::host_name()?,
+            groups: config::load(&context.config_root)
                 .map_or_else(|_| Vec::new(), |l| l.settings.lock.groups),
             boot_id: boot::boot_id()?,
             phase: &cycle.phase,
             reason: &cycle.reason,
-            reboot_expected: cycle.reboots || cycle.plan.is_none() || asks,
+            reboot_expected: cycle.reboots || cycle.plan.is_none() || plan_needs_reboot,
             plan: cycle.plan.as_ref().map(PlanId::as_str),
             rollback: cycle.rollback,
             image: image.as_ref().map(|image| image.version.as_str()),
@@ -97,17 +107,17 @@ impl Document {
             failing: cycle.failing.as_deref(),
         };
         let environment = vec![
-            format!("LOCKKEEPER_HOOK={}", point.word()),
+            format!("LOCKKEEPER_HOOK={}", point.name()),
             format!("LOCKKEEPER_NODE={}", fields.node),
             format!("LOCKKEEPER_NAME={}", fields.name),
             format!("LOCKKEEPER_PLAN={}", fields.plan.unwrap_or_default()),
         ];
-        let text = serde_json::to_string_pretty(&fields).map_err(WorkloadError::Document)?;
-        Ok(Self { text: text + "\n", environment })
+        let text = serde_json::to_string_pretty(&fields).map_err(WorkloadError::HookInput)?;
+        Ok(Self { json: text + "\n", environment })
     }
 
-    pub fn text(&self) -> &str {
-        &self.text
+    pub fn json(&self) -> &str {
+        &self.json
     }
 
     pub fn environment(&self) -> &[String] {
@@ -123,9 +133,9 @@ mod tests {
 
     #[test]
     fn the_manual_lists_exactly_the_fields() {
-        let fields = Fields {
+        let fields = HookDocument {
             schema: SCHEMA,
-            hook: Point::PreApply,
+            hook: HookPoint::PreApply,
             node: String::new(),
             name: String::new(),
             groups: Vec::new(),
@@ -137,7 +147,7 @@ mod tests {
             rollback: false,
             image: None,
             packages: None,
-            cause: Some(Cause::Health),
+            cause: Some(FailureCause::Health),
             failing: None,
         };
         let written = serde_json::to_value(&fields).unwrap();

@@ -6,86 +6,94 @@
 
 use std::time::Duration;
 
-use lockkeeper_api::executor::{Cycle, HooksReport};
+use lockkeeper_api::executor::{HookCycleInfo, HooksReport};
 use lockkeeper_config::{
     self as config,
-    settings::{Hooks, Settings},
+    settings::{HookSettings, Settings},
 };
-use lockkeeper_core::{cycle::hook::Point, error::chain};
-use lockkeeper_systemd::scripts::{self, Found, Order};
+use lockkeeper_core::{cycle::hook::HookPoint, error::chain};
+use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptSpec};
 use tokio::time::Instant;
 use tracing::{info, warn};
 use zbus::Connection;
 
-use crate::{context::Context, error::WorkloadError, workloads::record};
+use crate::{context::ExecutorContext, error::WorkloadError, workloads::record};
 
 mod document;
-mod mark;
+mod state;
 
-use document::Document;
-use mark::Mark;
+use document::HookInput;
+use state::HookState;
 
 /// The minimum time between retries of failed `post-boot` hooks.
-const AGAIN: Duration = Duration::from_secs(30);
+const POST_BOOT_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The time and reason of the last failure of the `post-boot` hooks. Not persisted.
-pub(crate) type Tried = Option<(Instant, String)>;
+pub(crate) type LastPostBootFailure = Option<(Instant, String)>;
 
 /// Runs the hooks for `point`, unless they are not due or have already run in this cycle.
-pub async fn run(
-    context: &Context,
+pub async fn run_hooks(
+    context: &ExecutorContext,
     bus: &Connection,
-    point: Point,
-    cycle: Cycle,
-    tried: &mut Tried,
+    point: HookPoint,
+    cycle: HookCycleInfo,
+    last_failure: &mut LastPostBootFailure,
 ) -> Result<HooksReport, WorkloadError> {
-    let cycle = cycle.bounded();
-    let mark = Mark::read(&context.hooks);
-    let run = Run { context, bus, point, settings: settings(context) };
+    let cycle = cycle.with_truncated_fields();
+    let state = HookState::read(&context.hooks_file);
+    let runner = HookRunner { context, bus, point, settings: load_hook_settings(context) };
     match point {
-        Point::PreLock => run.all(&cycle).await,
-        Point::PreReboot => {
+        HookPoint::PreLock => runner.run_all(&cycle).await,
+        HookPoint::PreReboot => {
             // Update the workload record first, so that workloads that these hooks stop are
             // restored after the reboot.
-            record::renew(context, record::Before::Reboot).await;
-            run.all(&cycle).await
+            record::refresh_record(context, record::RefreshBefore::Reboot).await;
+            runner.run_all(&cycle).await
         }
-        Point::PreApply => {
-            Mark::of_a_drain().write(&context.hooks)?;
-            run.all(&cycle).await
+        HookPoint::PreApply => {
+            HookState::drain_started().write(&context.hooks_file)?;
+            runner.run_all(&cycle).await
         }
-        Point::PostBoot => {
-            if cycle.restores() {
-                mark.after_a_boot().write(&context.hooks)?;
-                *tried = None;
-            } else if !mark.owes_post_boot() {
+        HookPoint::PostBoot => {
+            if cycle.is_restoring() {
+                state.with_post_boot_due().write(&context.hooks_file)?;
+                *last_failure = None;
+            } else if !state.is_post_boot_due() {
                 return Ok(HooksReport::Done);
-            } else if let Some((_, reason)) = tried.as_ref().filter(|t| t.0.elapsed() < AGAIN) {
+            } else if let Some((_, reason)) =
+                last_failure.as_ref().filter(|t| t.0.elapsed() < POST_BOOT_RETRY_DELAY)
+            {
                 return Ok(HooksReport::Refused { reason: reason.clone() });
             }
-            let report = run.all(&cycle).await?;
+            let report = runner.run_all(&cycle).await?;
             match &report {
-                HooksReport::Done => Mark::read(&context.hooks).settled().write(&context.hooks)?,
-                HooksReport::Refused { reason } => *tried = Some((Instant::now(), reason.clone())),
+                HooksReport::Done => HookState::read(&context.hooks_file)
+                    .with_post_boot_done()
+                    .write(&context.hooks_file)?,
+                HooksReport::Refused { reason } => {
+                    *last_failure = Some((Instant::now(), reason.clone()))
+                }
             }
             Ok(report)
         }
-        Point::InService => {
-            if !mark.drained {
+        HookPoint::InService => {
+            if !state.drained {
                 return Ok(HooksReport::Done);
             }
-            let report = run.all(&cycle).await?;
+            let report = runner.run_all(&cycle).await?;
             if report == HooksReport::Done {
-                Mark::default().write(&context.hooks)?;
+                HookState::default().write(&context.hooks_file)?;
             }
             Ok(report)
         }
-        Point::OnFailure => {
-            if mark.has_told(&cycle) {
+        HookPoint::OnFailure => {
+            if state.has_reported_failure(&cycle) {
                 return Ok(HooksReport::Done);
             }
-            let report = run.all(&cycle).await?;
-            Mark::read(&context.hooks).told(&cycle).write(&context.hooks)?;
+            let report = runner.run_all(&cycle).await?;
+            HookState::read(&context.hooks_file)
+                .with_failure_reported(&cycle)
+                .write(&context.hooks_file)?;
             Ok(report)
         }
     }
@@ -93,8 +101,8 @@ pub async fn run(
 
 /// Returns the `[hooks]` settings. If the configuration is unreadable, returns the strict defaults,
 /// under which no hook is advisory.
-fn settings(context: &Context) -> Hooks {
-    match config::load(&context.config) {
+fn load_hook_settings(context: &ExecutorContext) -> HookSettings {
+    match config::load(&context.config_root) {
         Ok(loaded) => loaded.settings.hooks,
         Err(errors) => {
             warn!("cannot read the configuration, so no hook is treated as advisory: {errors}");
@@ -104,34 +112,34 @@ fn settings(context: &Context) -> Hooks {
 }
 
 /// Runs the hooks of one point in the update cycle.
-struct Run<'a> {
-    context: &'a Context,
+struct HookRunner<'a> {
+    context: &'a ExecutorContext,
     bus: &'a Connection,
-    point: Point,
-    settings: Hooks,
+    point: HookPoint,
+    settings: HookSettings,
 }
 
-impl Run<'_> {
+impl HookRunner<'_> {
     /// Runs the point's hooks in file name order.
-    async fn all(&self, cycle: &Cycle) -> Result<HooksReport, WorkloadError> {
-        let set = format!("hooks.d/{}", self.point.word());
-        let hooks = scripts::find(&self.context.config, &scripts::folders(&set));
+    async fn run_all(&self, cycle: &HookCycleInfo) -> Result<HooksReport, WorkloadError> {
+        let dir = format!("hooks.d/{}", self.point.name());
+        let hooks = scripts::find_scripts(&self.context.config_root, &scripts::search_dirs(&dir));
         if hooks.is_empty() {
             return Ok(HooksReport::Done);
         }
-        let document = Document::of(self.context, self.point, cycle)?;
+        let document = HookInput::build(self.context, self.point, cycle)?;
         let mut refusals = Vec::new();
         for hook in hooks {
-            let Some(why) = self.one(&hook, &document).await else { continue };
-            let name = format!("{}/{}", self.point.word(), hook.name);
-            let advisory = !self.point.is_asked() || self.settings.is_advisory(&name);
+            let Some(why) = self.run_hook(&hook, &document).await else { continue };
+            let name = format!("{}/{}", self.point.name(), hook.name);
+            let advisory = !self.point.is_enforced() || self.settings.is_advisory(&name);
             let why = format!("hook {name} {why}");
             warn!("{why}{}", if advisory { " (advisory)" } else { "" });
             if advisory {
                 continue;
             }
             refusals.push(why);
-            if self.point.stops_at_a_no() {
+            if self.point.stops_at_first_failure() {
                 break;
             }
         }
@@ -142,27 +150,27 @@ impl Run<'_> {
     }
 
     /// Runs one hook and returns the reason if it fails.
-    async fn one(&self, hook: &Found, document: &Document) -> Option<String> {
+    async fn run_hook(&self, hook: &ScriptEntry, document: &HookInput) -> Option<String> {
         let program = match &hook.program {
             Ok(program) => program,
             Err(why) => return Some(format!("was not run: {why}")),
         };
-        let point = self.point.word();
+        let point = self.point.name();
         let unit = format!("lockkeeper-hook-{point}-{}.service", hook.name);
         let description = format!("lockkeeper hook {point}/{}", hook.name);
         let environment = document.environment();
-        let order = Order {
+        let order = ScriptSpec {
             unit: &unit,
             description: &description,
             program,
             arguments: &[],
             environment: &environment.iter().map(String::as_str).collect::<Vec<_>>(),
-            input: document.text().as_bytes(),
-            limit: self.settings.limit(&format!("{point}/{}", hook.name)),
+            input: document.json().as_bytes(),
+            limit: self.settings.timeout_for(&format!("{point}/{}", hook.name)),
         };
         info!("running hook {point}/{}", hook.name);
         match scripts::run(self.bus, &order).await {
-            Ok(ended) => ended.complaint().map(|why| why.to_string()),
+            Ok(ended) => ended.failure().map(|why| why.to_string()),
             Err(error) => Some(format!("cannot be run: {}", chain(&error))),
         }
     }

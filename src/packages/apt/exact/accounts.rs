@@ -13,23 +13,23 @@ use std::{
 
 use lockkeeper_host::{clock, mounts};
 
-use super::records::{Format, Records};
+use super::records::{FileRecords, RecordFormat};
 
 /// The time limit for searching files owned by new accounts, during which the machine is out of
 /// service. If it expires, all accounts are kept.
-const SEARCH_LIMIT: Duration = Duration::from_secs(15);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
 /// The IDs of regular user accounts (Debian Policy 9.2.2). Packages never add such an account.
-const PEOPLE: std::ops::Range<u32> = 1000..60_000;
+const REGULAR_USER_IDS: std::ops::Range<u32> = 1000..60_000;
 /// The file system types that are searched for an account's files. Other types are virtual, or are
 /// on the network and may hang.
-const LOCAL: [&str; 13] = [
+const LOCAL_FILE_SYSTEMS: [&str; 13] = [
     "bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "overlay", "reiserfs", "rootfs",
     "tmpfs", "xfs", "zfs",
 ];
 
 /// A user from `/etc/passwd`, or a group from `/etc/group`.
 #[derive(Debug)]
-pub(crate) struct Account {
+pub(crate) struct UnixAccount {
     pub name: String,
     id: u32,
     /// The ID of a user's primary group; `None` for a group.
@@ -38,14 +38,16 @@ pub(crate) struct Account {
 
 /// Compares two versions of `/etc/passwd` or `/etc/group`, and returns the accounts that are only
 /// in `now`.
-pub(crate) fn added(before: &[u8], now: &[u8]) -> Vec<Account> {
-    let (before, now) =
-        (Records::parse(Format::Accounts, before), Records::parse(Format::Accounts, now));
+pub(crate) fn find_added_accounts(before: &[u8], now: &[u8]) -> Vec<UnixAccount> {
+    let (before, now) = (
+        FileRecords::parse(RecordFormat::Accounts, before),
+        FileRecords::parse(RecordFormat::Accounts, now),
+    );
     let account = |line: &[u8]| {
         let line = String::from_utf8_lossy(line);
         let fields: Vec<&str> = line.trim_end().split(':').collect();
         let number = |index: usize| fields.get(index).and_then(|field| field.parse().ok());
-        Some(Account { name: fields[0].to_owned(), id: number(2)?, group: number(3) })
+        Some(UnixAccount { name: fields[0].to_owned(), id: number(2)?, group: number(3) })
     };
     now.iter()
         .filter(|(key, _)| before.get(key).is_none())
@@ -57,16 +59,16 @@ pub(crate) fn added(before: &[u8], now: &[u8]) -> Vec<Account> {
 /// is the content of dpkg's `statoverride` file, whose accounts must stay because dpkg refuses to
 /// run without them. lockkeeper's `state_dir` is not searched.
 pub(crate) fn retain_used(
-    (root, own): (&Path, &Path),
+    (root, state_dir): (&Path, &Path),
     overrides: &str,
-    users: &mut Vec<Account>,
-    groups: &mut Vec<Account>,
+    users: &mut Vec<UnixAccount>,
+    groups: &mut Vec<UnixAccount>,
 ) {
-    let is_needed = |account: &Account, column: usize| {
-        PEOPLE.contains(&account.id)
+    let is_needed = |account: &UnixAccount, column: usize| {
+        REGULAR_USER_IDS.contains(&account.id)
             || overrides.lines().any(|line| line.split(' ').nth(column) == Some(&account.name))
     };
-    let candidates = |accounts: &[Account], column| -> BTreeSet<u32> {
+    let candidates = |accounts: &[UnixAccount], column| -> BTreeSet<u32> {
         accounts
             .iter()
             .filter(|account| !is_needed(account, column))
@@ -83,7 +85,7 @@ pub(crate) fn retain_used(
         unused_groups.retain(|id| !is_primary(id));
         unused_users.is_empty() && unused_groups.is_empty()
     };
-    if search(root, own, &mut is_finished) {
+    if search_owners(root, state_dir, &mut is_finished) {
         users.retain(|user| !unused_users.contains(&user.id));
         groups.retain(|group| !unused_groups.contains(&group.id));
     }
@@ -91,13 +93,18 @@ pub(crate) fn retain_used(
 
 /// Calls `is_finished` with the metadata of each process and each local file, until it returns
 /// `true`. Returns `false` if the search is incomplete.
-fn search(root: &Path, own: &Path, is_finished: &mut dyn FnMut(&fs::Metadata) -> bool) -> bool {
-    let deadline = clock::since_boot() + SEARCH_LIMIT;
+fn search_owners(
+    root: &Path,
+    state_dir: &Path,
+    is_finished: &mut dyn FnMut(&fs::Metadata) -> bool,
+) -> bool {
+    let deadline = clock::since_boot() + SEARCH_TIMEOUT;
     let Ok(table) = fs::read("/proc/self/mountinfo") else { return false };
     let table = String::from_utf8_lossy(&table);
-    let remote = mounts::all(&table).filter(|mount| !LOCAL.contains(&mount.kind.as_str()));
+    let remote = mounts::parse_table(&table)
+        .filter(|mount| !LOCAL_FILE_SYSTEMS.contains(&mount.fs_type.as_str()));
     let skipped: BTreeSet<PathBuf> =
-        remote.map(|mount| mount.place).chain([own.to_owned()]).collect();
+        remote.map(|mount| mount.mount_point).chain([state_dir.to_owned()]).collect();
     let processes = fs::read_dir(root.join("proc")).into_iter().flatten().flatten();
     if processes.filter_map(|entry| entry.metadata().ok()).any(|metadata| is_finished(&metadata)) {
         return true;

@@ -16,170 +16,199 @@ use lockkeeper_host::{clock, layout::Layout, state_file};
 
 use super::{
     copies,
-    manifest::{Entry, Files, Manifest, Moment, differing, is_within, split},
-    root::Root,
-    scope::{self, Scanner},
+    manifest::{
+        FileEntries, FileEntry, FileManifest, ManifestMoment, differing_paths, is_within,
+        split_path,
+    },
+    root::SystemRoot,
+    scope::{self, FileScanner},
     staging,
 };
 use crate::{
     PackageError,
-    apt::installed::{self, Installed},
+    apt::installed::{self, DpkgPackage},
     durable, plans,
-    way_back::How,
+    rollback_plan::RestoreMethod,
 };
 
 /// An interrupted transaction is assumed to have run for this many seconds after its last log line,
 /// or until the next boot if that is earlier. Later file changes are not attributed to it.
-const SILENT_SECONDS: i64 = 60;
+const ACTIVITY_AFTER_LAST_LOG_SECS: i64 = 60;
 
 /// Records and copies the files that the installation may change. If an earlier attempt has already
 /// changed packages, that attempt's manifest is kept.
-pub(crate) async fn before_installation(
+pub(crate) async fn record_before_installation(
     layout: &Layout,
     plan: &Plan,
-    have: &[Installed],
+    installed: &[DpkgPackage],
 ) -> Result<(), PackageError> {
-    let back = layout.back(&plan.id);
-    let Some(saved) = plans::way_back(layout, &plan.id)? else { return Ok(()) };
-    let is_nothing_saved = saved.changes().is_empty() && !saved.missing().is_empty();
-    if is_nothing_saved || (Moment::Before.path(&back).exists() && is_begun(plan, have)) {
+    let rollback_dir = layout.rollback_dir(&plan.id);
+    let Some(saved) = plans::load_rollback_plan(layout, &plan.id)? else { return Ok(()) };
+    let is_nothing_saved =
+        saved.saved_packages().is_empty() && !saved.unsaved_packages().is_empty();
+    if is_nothing_saved
+        || (ManifestMoment::Before.path(&rollback_dir).exists()
+            && has_installation_begun(plan, installed))
+    {
         return Ok(());
     }
-    discard(layout, &plan.id)?;
-    durable::folder(&back.join("state"))?;
-    let staged = Manifest::load(&back, Moment::Staged)?;
+    discard_manifests(layout, &plan.id)?;
+    durable::create_dir(&rollback_dir.join("state"))?;
+    let staged = FileManifest::load(&rollback_dir, ManifestMoment::Staged)?;
     // Do not copy the files of packages that were not rebuilt: no space was reserved for them, so
     // they could fill the disk.
     let not_rebuilt =
-        saved.packages.iter().chain(&saved.removed).filter(|earlier| match earlier.how {
-            How::Remove { .. } => false,
-            How::Repacked { .. } => staged.is_none(),
-            How::Archive { .. } | How::Missing { .. } => true,
+        saved.packages.iter().chain(&saved.removed).filter(|earlier| match earlier.method {
+            RestoreMethod::Remove { .. } => false,
+            RestoreMethod::Repacked { .. } => staged.is_none(),
+            RestoreMethod::Archive { .. } | RestoreMethod::Missing { .. } => true,
         });
     let not_rebuilt: Vec<&String> = not_rebuilt.map(|earlier| &earlier.name).collect();
     let staged = match staged {
         Some(staged) => staged,
-        None => Manifest { shipped: staging::shipped(layout, plan).await?, ..Manifest::default() },
+        None => FileManifest {
+            shipped: staging::list_shipped_paths(layout, plan).await?,
+            ..FileManifest::default()
+        },
     };
-    let mut root = Root::new(layout.root());
-    let owned = scope::owned(&mut root, &staged.shipped)?;
+    let mut root = SystemRoot::new(layout.root());
+    let owned = scope::find_owned_paths(&mut root, &staged.shipped)?;
     let uncopied: BTreeSet<&str> = not_rebuilt
         .into_iter()
         .filter_map(|name| owned.get(name))
         .flatten()
         .map(String::as_str)
         .collect();
-    let mut files = Scanner::new(&mut root)?.configuration()?.packages(&owned)?.take();
-    copies::reuse(&mut files, &staged.files);
-    copies::save(&mut root, &mut files, (&back, Moment::Before), |path, _| {
-        scope::is_state(path) || !uncopied.contains(path)
-    })?;
-    let incomplete = scope::incomplete(&mut root, &files)?;
-    Manifest { files, owned, incomplete, ..Manifest::default() }.store(&back, Moment::Before)
+    let mut files =
+        FileScanner::new(&mut root)?.scan_configuration()?.scan_packages(&owned)?.take_entries();
+    copies::reuse_copies(&mut files, &staged.files);
+    copies::save_copies(
+        &mut root,
+        &mut files,
+        (&rollback_dir, ManifestMoment::Before),
+        |path, _| scope::is_config_or_database(path) || !uncopied.contains(path),
+    )?;
+    let incomplete = scope::find_incomplete_dirs(&mut root, &files)?;
+    FileManifest { files, owned, incomplete, ..FileManifest::default() }
+        .store(&rollback_dir, ManifestMoment::Before)
 }
 
 /// Returns whether dpkg has changed any package of the plan.
-fn is_begun(plan: &Plan, have: &[Installed]) -> bool {
-    let is_at = |now: Option<&Installed>, version: Option<&String>| {
-        let now = now.filter(|now| !now.is_gone());
-        now.map(|now| &now.version) == version && now.is_none_or(|now| !now.reinstall)
+fn has_installation_begun(plan: &Plan, installed: &[DpkgPackage]) -> bool {
+    let is_at = |now: Option<&DpkgPackage>, version: Option<&String>| {
+        let now = now.filter(|now| !now.is_absent());
+        now.map(|now| &now.version) == version && now.is_none_or(|now| !now.needs_reinstall)
     };
     !plan
         .packages
         .iter()
-        .all(|package| is_at(installed::find(have, package), package.from.as_ref()))
-        || !plan
-            .removes
-            .iter()
-            .all(|going| is_at(installed::there(have, going), Some(&going.version)))
+        .all(|package| is_at(installed::find_package(installed, package), package.from.as_ref()))
+        || !plan.removes.iter().all(|removal| {
+            is_at(installed::find_unremoved(installed, removal), Some(&removal.version))
+        })
 }
 
 /// Before an installation is retried, records the files that were changed externally since the last
 /// attempt.
-pub(crate) fn before_another_attempt(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    let Some(mut capture) = Capture::load(layout, id)? else { return Ok(()) };
-    let after = capture.after()?;
+pub(crate) fn record_before_retry(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    let Some(mut capture) = ManifestRecorder::load(layout, id)? else { return Ok(()) };
+    let after = capture.load_or_record_after()?;
     let now = capture.scan(&after.files)?;
-    capture.before.foreign.extend(differing(&after.files, &now).chain(&after.foreign).cloned());
-    capture.before.store(&capture.back, Moment::Before)?;
-    durable::remove(&Moment::Start.path(&capture.back))?;
-    durable::remove(&Moment::After.path(&capture.back))?;
-    durable::sync(&capture.back.join("state"))
+    capture
+        .before
+        .foreign
+        .extend(differing_paths(&after.files, &now).chain(&after.foreign).cloned());
+    capture.before.store(&capture.rollback_dir, ManifestMoment::Before)?;
+    durable::remove(&ManifestMoment::Start.path(&capture.rollback_dir))?;
+    durable::remove(&ManifestMoment::After.path(&capture.rollback_dir))?;
+    durable::sync(&capture.rollback_dir.join("state"))
 }
 
 /// Records the manifest of the files after the installation.
-pub(crate) fn after_installation(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    Capture::load(layout, id)?.map_or(Ok(()), |mut capture| capture.after().map(drop))
+pub(crate) fn record_after_installation(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    ManifestRecorder::load(layout, id)?
+        .map_or(Ok(()), |mut capture| capture.load_or_record_after().map(drop))
 }
 
 /// Deletes a plan's before, after and start manifests with their file copies, for example after a
 /// complete rollback.
-pub(crate) fn discard(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    let back = layout.back(id);
+pub(crate) fn discard_manifests(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+    let rollback_dir = layout.rollback_dir(id);
     // Delete the `before` manifest first, because the other manifests are ignored without it.
-    state_file::remove(&Moment::Before.path(&back))?;
-    durable::remove(&back.join("state"))
+    state_file::remove(&ManifestMoment::Before.path(&rollback_dir))?;
+    durable::remove(&rollback_dir.join("state"))
 }
 
 /// Returns the paths in `/etc` that were changed after a plan was installed. A rollback leaves them
 /// unchanged.
-pub fn changed_since(layout: &Layout, id: &PlanId) -> Result<Vec<String>, PackageError> {
-    let Some(after) = Manifest::load(&layout.back(id), Moment::After)? else {
+pub fn changed_since_installation(
+    layout: &Layout,
+    id: &PlanId,
+) -> Result<Vec<String>, PackageError> {
+    let Some(after) = FileManifest::load(&layout.rollback_dir(id), ManifestMoment::After)? else {
         return Ok(Vec::new());
     };
-    let mut root = Root::new(layout.root());
-    let mut scanner = Scanner::new(&mut root)?.configuration()?;
-    let now = scanner.take();
-    let changed = differing(&after.files, &now).filter(|path| is_within(path, "/etc"));
+    let mut root = SystemRoot::new(layout.root());
+    let mut scanner = FileScanner::new(&mut root)?.scan_configuration()?;
+    let now = scanner.take_entries();
+    let changed = differing_paths(&after.files, &now).filter(|path| is_within(path, "/etc"));
     let changed: BTreeSet<&String> = changed.filter(|path| !scanner.is_excluded(path)).collect();
     Ok(changed.into_iter().cloned().collect())
 }
 
 /// Loads and records the manifests of a plan whose installation has begun.
 #[derive(Debug)]
-pub(super) struct Capture {
-    pub root: Root,
+pub(super) struct ManifestRecorder {
+    pub root: SystemRoot,
     /// The plan's directory. `rollback_dir` is its subdirectory `back`.
-    pub directory: PathBuf,
-    pub back: PathBuf,
-    pub before: Manifest,
+    pub plan_dir: PathBuf,
+    pub rollback_dir: PathBuf,
+    pub before: FileManifest,
 }
 
-impl Capture {
+impl ManifestRecorder {
     /// Returns `None` if the plan's installation has not begun, or was begun by a version of
     /// lockkeeper that recorded no manifests.
     pub fn load(layout: &Layout, id: &PlanId) -> Result<Option<Self>, PackageError> {
-        let (root, directory, back) = (Root::new(layout.root()), layout.plan(id), layout.back(id));
-        let before = Manifest::load(&back, Moment::Before)?;
-        Ok(before.map(|before| Self { root, directory, back, before }))
+        let (root, plan_dir, rollback_dir) =
+            (SystemRoot::new(layout.root()), layout.plan_dir(id), layout.rollback_dir(id));
+        let before = FileManifest::load(&rollback_dir, ManifestMoment::Before)?;
+        Ok(before.map(|before| Self { root, plan_dir, rollback_dir, before }))
     }
 
     /// Returns the manifest from after the installation. If it is missing, for example after a
     /// power cut, it is recorded now.
-    pub fn after(&mut self) -> Result<Manifest, PackageError> {
-        if let Some(after) = Manifest::load(&self.back, Moment::After)? {
+    pub fn load_or_record_after(&mut self) -> Result<FileManifest, PackageError> {
+        if let Some(after) = FileManifest::load(&self.rollback_dir, ManifestMoment::After)? {
             return Ok(after);
         }
-        let mut files = self.scan(&Files::new())?;
-        copies::save(&mut self.root, &mut files, (&self.back, Moment::After), |path, _| {
-            scope::is_state(path)
-        })?;
-        let foreign = changed_after(&self.directory.join("apply.log"), &self.before.files, &files);
-        let after = Manifest { files, foreign, ..Manifest::default() };
-        after.store(&self.back, Moment::After)?;
+        let mut files = self.scan(&FileEntries::new())?;
+        copies::save_copies(
+            &mut self.root,
+            &mut files,
+            (&self.rollback_dir, ManifestMoment::After),
+            |path, _| scope::is_config_or_database(path),
+        )?;
+        let foreign =
+            changed_after_transaction(&self.plan_dir.join("apply.log"), &self.before.files, &files);
+        let after = FileManifest { files, foreign, ..FileManifest::default() };
+        after.store(&self.rollback_dir, ManifestMoment::After)?;
         Ok(after)
     }
 
     /// Records and returns the manifest for the start of the rollback, with copies of all files
     /// touched since the installation.
-    pub fn start(&mut self, after: &Manifest) -> Result<Manifest, PackageError> {
-        let manifest = match Manifest::load(&self.back, Moment::Start)? {
+    pub fn record_rollback_start(
+        &mut self,
+        after: &FileManifest,
+    ) -> Result<FileManifest, PackageError> {
+        let manifest = match FileManifest::load(&self.rollback_dir, ManifestMoment::Start)? {
             None => {
                 let mut files = self.scan(&after.files)?;
-                copies::save(
+                copies::save_copies(
                     &mut self.root,
                     &mut files,
-                    (&self.back, Moment::Start),
+                    (&self.rollback_dir, ManifestMoment::Start),
                     |path, entry| {
                         after.foreign.contains(path)
                             || self.before.foreign.contains(path)
@@ -189,39 +218,53 @@ impl Capture {
                                 .is_some_and(|then| entry.is_untouched_since(then))
                     },
                 )?;
-                Manifest { files, ..Manifest::default() }
+                FileManifest { files, ..FileManifest::default() }
             }
             // An earlier rollback was interrupted halfway, so only add the files that were changed
             // after the interruption.
             Some(mut manifest) => {
                 let mut now = self.scan(&manifest.files)?;
-                let foreign =
-                    changed_after(&self.directory.join("undo.log"), &manifest.files, &now);
+                let foreign = changed_after_transaction(
+                    &self.plan_dir.join("undo.log"),
+                    &manifest.files,
+                    &now,
+                );
                 now.retain(|path, _| foreign.contains(path));
-                copies::save(&mut self.root, &mut now, (&self.back, Moment::Start), |_, _| true)?;
+                copies::save_copies(
+                    &mut self.root,
+                    &mut now,
+                    (&self.rollback_dir, ManifestMoment::Start),
+                    |_, _| true,
+                )?;
                 manifest.files.retain(|path, _| !foreign.contains(path));
                 manifest.files.extend(now);
                 manifest.foreign.extend(foreign);
                 manifest
             }
         };
-        manifest.store(&self.back, Moment::Start)?;
+        manifest.store(&self.rollback_dir, ManifestMoment::Start)?;
         Ok(manifest)
     }
 
     /// Scans all paths that a rollback restores, plus the paths in the `later` manifest.
-    fn scan(&mut self, later: &Files) -> Result<Files, PackageError> {
-        let scanner =
-            Scanner::new(&mut self.root)?.configuration()?.packages(&self.before.owned)?;
-        let mut files = scanner.paths(self.before.files.keys().chain(later.keys()))?.take();
-        copies::reuse(&mut files, later);
-        copies::reuse(&mut files, &self.before.files);
+    fn scan(&mut self, later: &FileEntries) -> Result<FileEntries, PackageError> {
+        let scanner = FileScanner::new(&mut self.root)?
+            .scan_configuration()?
+            .scan_packages(&self.before.owned)?;
+        let mut files =
+            scanner.scan_paths(self.before.files.keys().chain(later.keys()))?.take_entries();
+        copies::reuse_copies(&mut files, later);
+        copies::reuse_copies(&mut files, &self.before.files);
         Ok(files)
     }
 }
 
 /// Returns the paths that were changed after the transaction that wrote `log` had stopped.
-fn changed_after(log: &Path, earlier: &Files, now: &Files) -> BTreeSet<String> {
+fn changed_after_transaction(
+    log: &Path,
+    earlier: &FileEntries,
+    now: &FileEntries,
+) -> BTreeSet<String> {
     let Ok(last_line) = fs::metadata(log).map(|metadata| metadata.mtime()) else {
         return BTreeSet::new();
     };
@@ -229,13 +272,14 @@ fn changed_after(log: &Path, earlier: &Files, now: &Files) -> BTreeSet<String> {
     let stopped = Some(boot)
         .filter(|boot| *boot > last_line)
         .unwrap_or(i64::MAX)
-        .min(last_line + SILENT_SECONDS);
-    let is_late = |entry: &Entry| entry.stamp.ctime.0 > stopped;
-    let changed = differing(earlier, now).filter(|path| match (now.get(*path), split(path).0) {
-        (Some(entry), _) => is_late(entry) && !entry.is_directory(),
-        // Only the parent directory's ctime dates a deletion. That does not work for /etc itself,
-        // which changes on every boot.
-        (None, parent) => parent.starts_with("/etc/") && now.get(parent).is_some_and(is_late),
-    });
+        .min(last_line + ACTIVITY_AFTER_LAST_LOG_SECS);
+    let is_late = |entry: &FileEntry| entry.stamp.ctime.0 > stopped;
+    let changed =
+        differing_paths(earlier, now).filter(|path| match (now.get(*path), split_path(path).0) {
+            (Some(entry), _) => is_late(entry) && !entry.is_directory(),
+            // Only the parent directory's ctime dates a deletion. That does not work for /etc itself,
+            // which changes on every boot.
+            (None, parent) => parent.starts_with("/etc/") && now.get(parent).is_some_and(is_late),
+        });
     changed.cloned().collect()
 }

@@ -11,41 +11,41 @@ use std::{
 
 use super::{
     copies::{self, CopyReader},
-    manifest::{Entry, Kind, decode, is_within},
-    root::{Root, unless_absent},
+    manifest::{FileEntry, FileKind, decode_bytes, is_within},
+    root::{SystemRoot, ignore_not_found},
 };
 use crate::{PackageError, plans};
 
 #[derive(Debug)]
-enum Action {
+enum FileAction {
     Remove,
     /// Write the entry with the content of its saved copy.
-    Write(Entry),
+    Write(FileEntry),
     /// Write the entry with the given content.
-    WriteBytes(Entry, Vec<u8>),
+    WriteBytes(FileEntry, Vec<u8>),
     /// Set only the owner, mode and extended attributes, because the content is already correct.
-    SetAccess(Entry),
+    SetAccess(FileEntry),
 }
 
 #[derive(Debug)]
-pub struct Change {
+pub struct FileChange {
     pub path: String,
-    now: Option<Entry>,
-    action: Action,
+    now: Option<FileEntry>,
+    action: FileAction,
 }
 
-impl Change {
+impl FileChange {
     /// Returns the change that turns the file state `now` into `target`, or `None` if they are
     /// equal.
     pub fn between(
-        root: &mut Root,
+        root: &mut SystemRoot,
         path: &str,
-        now: Option<&Entry>,
-        target: Option<Entry>,
+        now: Option<&FileEntry>,
+        target: Option<FileEntry>,
     ) -> Option<Self> {
         let action = match (now, target) {
             (None, None) => return None,
-            (Some(_), None) => Action::Remove,
+            (Some(_), None) => FileAction::Remove,
             (Some(now), Some(target))
                 if now.is_untouched_since(&target) && now.access == target.access =>
             {
@@ -55,30 +55,30 @@ impl Change {
                 if now.access == target.access {
                     return None;
                 }
-                if matches!(target.kind, Kind::Symlink { .. }) {
-                    Action::Write(target)
+                if matches!(target.kind, FileKind::Symlink { .. }) {
+                    FileAction::Write(target)
                 } else {
-                    Action::SetAccess(target)
+                    FileAction::SetAccess(target)
                 }
             }
             // The file has no saved copy because its package was not rebuilt, so keep the content
             // that dpkg has installed.
-            (_, Some(Entry { kind: Kind::File { .. }, copy: None, .. })) => return None,
-            (_, Some(target)) => Action::Write(target),
+            (_, Some(FileEntry { kind: FileKind::File { .. }, copy: None, .. })) => return None,
+            (_, Some(target)) => FileAction::Write(target),
         };
         Some(Self { path: path.to_owned(), now: now.cloned(), action })
     }
 
     pub(crate) fn with_content(
         path: &str,
-        now: Option<&Entry>,
-        entry: Entry,
+        now: Option<&FileEntry>,
+        entry: FileEntry,
         content: Vec<u8>,
     ) -> Self {
         Self {
             path: path.to_owned(),
             now: now.cloned(),
-            action: Action::WriteBytes(entry, content),
+            action: FileAction::WriteBytes(entry, content),
         }
     }
 
@@ -86,55 +86,55 @@ impl Change {
     /// directory, or the reverse.
     fn needs_removal(&self) -> bool {
         match (&self.now, &self.action) {
-            (Some(now), Action::Write(target)) => now.is_directory() != target.is_directory(),
-            (_, action) => matches!(action, Action::Remove),
+            (Some(now), FileAction::Write(target)) => now.is_directory() != target.is_directory(),
+            (_, action) => matches!(action, FileAction::Remove),
         }
     }
 
-    fn remove(&self, root: &mut Root) -> io::Result<()> {
-        match unless_absent(root.remove(&self.path)) {
+    fn remove(&self, root: &mut SystemRoot) -> io::Result<()> {
+        match ignore_not_found(root.remove(&self.path)) {
             // Keep a directory that still holds data or files that the rollback leaves in place.
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
             result => result.map(drop),
         }
     }
 
-    fn write(&self, root: &mut Root, back: &Path) -> io::Result<()> {
+    fn write(&self, root: &mut SystemRoot, rollback_dir: &Path) -> io::Result<()> {
         match &self.action {
-            Action::Remove => Ok(()),
-            Action::SetAccess(entry) => root.set_access(&self.path, &entry.access),
-            Action::WriteBytes(entry, content) => {
+            FileAction::Remove => Ok(()),
+            FileAction::SetAccess(entry) => root.set_access(&self.path, &entry.access),
+            FileAction::WriteBytes(entry, content) => {
                 root.write(&self.path, entry, &mut content.as_slice())
             }
-            Action::Write(entry) if entry.copy.is_some() => {
-                let mut content = CopyReader::open(back, entry)?;
+            FileAction::Write(entry) if entry.copy.is_some() => {
+                let mut content = CopyReader::open(rollback_dir, entry)?;
                 root.write(&self.path, entry, &mut content)
             }
-            Action::Write(entry) => root.write(&self.path, entry, &mut io::empty()),
+            FileAction::Write(entry) => root.write(&self.path, entry, &mut io::empty()),
         }
     }
 }
 
-fn has_content(root: &mut Root, path: &str, now: &Entry, target: &Entry) -> bool {
+fn has_content(root: &mut SystemRoot, path: &str, now: &FileEntry, target: &FileEntry) -> bool {
     now.kind == target.kind
         && target
             .copy
             .as_ref()
-            .is_none_or(|copy| copies::is_copy_of(root, path, copy).unwrap_or(false))
+            .is_none_or(|copy| copies::matches_copy(root, path, copy).unwrap_or(false))
 }
 
 /// Applies `changes`, which must be sorted by path. Returns an error message for each change that
 /// failed.
-pub fn apply(
-    root: &mut Root,
-    (directory, back): (&Path, &Path),
-    changes: &[Change],
+pub fn apply_changes(
+    root: &mut SystemRoot,
+    (plan_dir, rollback_dir): (&Path, &Path),
+    changes: &[FileChange],
 ) -> Result<Vec<String>, PackageError> {
-    let replaced = directory.join(plans::REPLACED);
-    keep(root, &replaced, changes)
+    let replaced = plan_dir.join(plans::REPLACED);
+    back_up_replaced_files(root, &replaced, changes)
         .map_err(PackageError::io("back up the replaced files in", &replaced))?;
     let mut failures = Vec::new();
-    let mut note = |change: &Change, result: io::Result<()>| {
+    let mut note = |change: &FileChange, result: io::Result<()>| {
         failures.extend(
             result.err().map(|error| format!("{} cannot be restored: {error}", change.path)),
         );
@@ -143,7 +143,7 @@ pub fn apply(
         note(change, change.remove(root));
     }
     for change in changes {
-        note(change, change.write(root, back));
+        note(change, change.write(root, rollback_dir));
     }
     Ok(failures)
 }
@@ -151,25 +151,30 @@ pub fn apply(
 /// Durably backs up the files in `/etc` that `changes` replace or remove, into a new numbered
 /// subdirectory of `replaced`. A symbolic link is saved as a text file `NAME.symlink` that holds
 /// its target.
-fn keep(root: &mut Root, replaced: &Path, changes: &[Change]) -> io::Result<()> {
+fn back_up_replaced_files(
+    root: &mut SystemRoot,
+    replaced: &Path,
+    changes: &[FileChange],
+) -> io::Result<()> {
     let number = fs::read_dir(replaced).map_or(0, Iterator::count) + 1;
     let mut directories = BTreeSet::new();
-    let overwrites = |change: &&Change| {
-        is_within(&change.path, "/etc") && !matches!(change.action, Action::SetAccess(_))
+    let overwrites = |change: &&FileChange| {
+        is_within(&change.path, "/etc") && !matches!(change.action, FileAction::SetAccess(_))
     };
     for change in changes.iter().filter(overwrites) {
         let (suffix, mut content): (_, Box<dyn Read>) =
             match change.now.as_ref().map(|now| &now.kind) {
-                Some(Kind::Symlink { target }) => {
-                    (".symlink", Box::new(io::Cursor::new(decode(target).into_encoded_bytes())))
-                }
-                Some(Kind::File { .. }) => match unless_absent(root.open(&change.path))? {
+                Some(FileKind::Symlink { target }) => (
+                    ".symlink",
+                    Box::new(io::Cursor::new(decode_bytes(target).into_encoded_bytes())),
+                ),
+                Some(FileKind::File { .. }) => match ignore_not_found(root.open(&change.path))? {
                     Some(file) => ("", Box::new(file)),
                     None => continue,
                 },
-                Some(Kind::Directory) | None => continue,
+                Some(FileKind::Directory) | None => continue,
             };
-        let path = replaced.join(decode(&format!("{number}{}{suffix}", change.path)));
+        let path = replaced.join(decode_bytes(&format!("{number}{}{suffix}", change.path)));
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(replaced))?;
         let mut file = File::options().append(true).create(true).mode(0o600).open(&path)?;
         io::copy(&mut content, &mut file)?;

@@ -8,18 +8,18 @@ use std::{
 };
 
 use super::{
-    manifest::{Entry, Files, Kind, Moment, SavedCopy},
-    root::{Root, unless_absent},
+    manifest::{FileEntries, FileEntry, FileKind, ManifestMoment, SavedCopy},
+    root::{SystemRoot, ignore_not_found},
 };
 use crate::PackageError;
 
 /// A reader that computes the BLAKE3 digest of the data that passes through it.
-pub(crate) struct Digesting<R> {
+pub(crate) struct HashingReader<R> {
     inner: R,
     hasher: blake3::Hasher,
 }
 
-impl<R> Digesting<R> {
+impl<R> HashingReader<R> {
     pub fn new(inner: R) -> Self {
         Self { inner, hasher: blake3::Hasher::new() }
     }
@@ -29,7 +29,7 @@ impl<R> Digesting<R> {
     }
 }
 
-impl<R: Read> Read for Digesting<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.hasher.update(&buffer[..count]);
@@ -38,14 +38,18 @@ impl<R: Read> Read for Digesting<R> {
 }
 
 /// Returns whether the regular file at `path` has the same content as the saved `copy`.
-pub(crate) fn is_copy_of(root: &mut Root, path: &str, copy: &SavedCopy) -> io::Result<bool> {
+pub(crate) fn matches_copy(
+    root: &mut SystemRoot,
+    path: &str,
+    copy: &SavedCopy,
+) -> io::Result<bool> {
     let digest = blake3::Hasher::new().update_reader(root.open(path)?)?.finalize();
     Ok(digest.to_hex().as_str() == copy.blake3)
 }
 
 /// Reuses the saved copies of the `earlier` manifest for the files that have not been touched
 /// since.
-pub(crate) fn reuse(files: &mut Files, earlier: &Files) {
+pub(crate) fn reuse_copies(files: &mut FileEntries, earlier: &FileEntries) {
     for (path, entry) in files.iter_mut().filter(|(_, entry)| entry.copy.is_none()) {
         let known = earlier.get(path).filter(|known| entry.is_untouched_since(known));
         entry.copy = known.and_then(|known| known.copy.clone());
@@ -54,14 +58,14 @@ pub(crate) fn reuse(files: &mut Files, earlier: &Files) {
 
 /// Durably copies the `wanted` regular files that have no copy yet. All copies are appended to one
 /// data file, so a single sync is enough.
-pub fn save(
-    root: &mut Root,
-    files: &mut Files,
-    (back, moment): (&Path, Moment),
-    wanted: impl Fn(&str, &Entry) -> bool,
+pub fn save_copies(
+    root: &mut SystemRoot,
+    files: &mut FileEntries,
+    (rollback_dir, moment): (&Path, ManifestMoment),
+    wanted: impl Fn(&str, &FileEntry) -> bool,
 ) -> Result<(), PackageError> {
     let name = format!("{}.data", moment.stem());
-    let data_path = back.join(&name);
+    let data_path = rollback_dir.join(&name);
     let failed = || PackageError::io("write", &data_path);
     let data = File::options().create(true).append(true).mode(0o600).open(&data_path);
     let mut data = data.map_err(failed())?;
@@ -69,18 +73,21 @@ pub fn save(
     let mut writer = BufWriter::with_capacity(1 << 20, data);
     let mut vanished = Vec::new();
     for (path, entry) in files.iter_mut() {
-        if !matches!(entry.kind, Kind::File { .. }) || entry.copy.is_some() || !wanted(path, entry)
+        if !matches!(entry.kind, FileKind::File { .. })
+            || entry.copy.is_some()
+            || !wanted(path, entry)
         {
             continue;
         }
-        let Some(file) = unless_absent(root.open(path)).map_err(PackageError::io("read", path))?
+        let Some(file) =
+            ignore_not_found(root.open(path)).map_err(PackageError::io("read", path))?
         else {
             vanished.push(path.clone());
             continue;
         };
-        let mut reader = Digesting::new(file);
+        let mut reader = HashingReader::new(file);
         let size = io::copy(&mut reader, &mut writer).map_err(failed())?;
-        entry.kind = Kind::File { size };
+        entry.kind = FileKind::File { size };
         entry.copy = Some(SavedCopy { file: name.clone(), offset, blake3: reader.digest() });
         offset += size;
     }
@@ -92,18 +99,18 @@ pub fn save(
 
 /// Reads the saved copy of a file, and fails at the end of the data if the digest does not match.
 pub(crate) struct CopyReader<'a> {
-    content: Digesting<Take<File>>,
+    content: HashingReader<Take<File>>,
     copy: &'a SavedCopy,
 }
 
 impl<'a> CopyReader<'a> {
-    pub fn open(back: &Path, entry: &'a Entry) -> io::Result<Self> {
-        let (Kind::File { size }, Some(copy)) = (&entry.kind, &entry.copy) else {
+    pub fn open(rollback_dir: &Path, entry: &'a FileEntry) -> io::Result<Self> {
+        let (FileKind::File { size }, Some(copy)) = (&entry.kind, &entry.copy) else {
             return Err(io::Error::other("its content was not saved"));
         };
-        let mut file = File::open(back.join(&copy.file))?;
+        let mut file = File::open(rollback_dir.join(&copy.file))?;
         file.seek(SeekFrom::Start(copy.offset))?;
-        Ok(Self { content: Digesting::new(file.take(*size)), copy })
+        Ok(Self { content: HashingReader::new(file.take(*size)), copy })
     }
 }
 
@@ -119,10 +126,15 @@ impl Read for CopyReader<'_> {
 
 /// Returns the saved content of `path` in a manifest, or no bytes if the path was not a regular
 /// file.
-pub fn read(back: &Path, files: &Files, path: &str) -> Result<Vec<u8>, PackageError> {
+pub fn read_copy(
+    rollback_dir: &Path,
+    files: &FileEntries,
+    path: &str,
+) -> Result<Vec<u8>, PackageError> {
     let mut content = Vec::new();
-    if let Some(entry) = files.get(path).filter(|entry| matches!(entry.kind, Kind::File { .. })) {
-        CopyReader::open(back, entry)
+    if let Some(entry) = files.get(path).filter(|entry| matches!(entry.kind, FileKind::File { .. }))
+    {
+        CopyReader::open(rollback_dir, entry)
             .and_then(|mut reader| reader.read_to_end(&mut content))
             .map_err(PackageError::io("restore", path))?;
     }

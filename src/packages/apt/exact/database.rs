@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::{
-    manifest::encode,
-    records::{DIVERSIONS, Format, Records},
-    root::Root,
+    manifest::encode_bytes,
+    records::{DIVERSIONS_PATH, FileRecords, RecordFormat},
+    root::SystemRoot,
 };
 use crate::{PackageError, apt::control};
 
 /// The directory with each package's file list, maintainer scripts and other control files.
-pub(crate) const INFO: &str = "/var/lib/dpkg/info";
+pub(crate) const INFO_DIR: &str = "/var/lib/dpkg/info";
 
 /// Splits the path of a file in [`INFO_DIR`] into package and kind: `libc6:amd64.list` gives
 /// `libc6:amd64` and `list`.
-pub(crate) fn info_file(path: &str) -> Option<(&str, &str)> {
-    path.strip_prefix(INFO)?.strip_prefix('/')?.rsplit_once('.')
+pub(crate) fn parse_info_path(path: &str) -> Option<(&str, &str)> {
+    path.strip_prefix(INFO_DIR)?.strip_prefix('/')?.rsplit_once('.')
 }
 
 /// Strips the architecture from a package name: `libc6:amd64` gives `libc6`.
@@ -28,42 +28,44 @@ pub(crate) fn without_architecture(package: &str) -> &str {
 pub(crate) struct Diversion {
     pub to: String,
     /// The package that made the diversion. That package's own file is not diverted.
-    by: String,
+    diverted_by: String,
 }
 
 /// Parses dpkg's diversions file into a map keyed by original path.
-pub(crate) fn diversions(content: &[u8]) -> HashMap<String, Diversion> {
-    let lines: Vec<String> = content.split(|byte| *byte == b'\n').map(encode).collect();
+pub(crate) fn parse_diversions(content: &[u8]) -> HashMap<String, Diversion> {
+    let lines: Vec<String> = content.split(|byte| *byte == b'\n').map(encode_bytes).collect();
     let diversion = |lines: &[String]| {
-        (lines[0].clone(), Diversion { to: lines[1].clone(), by: lines[2].clone() })
+        (lines[0].clone(), Diversion { to: lines[1].clone(), diverted_by: lines[2].clone() })
     };
     lines.chunks_exact(3).map(diversion).collect()
 }
 
 #[derive(Debug)]
-pub struct Database {
+pub struct DpkgDatabase {
     diversions: HashMap<String, Diversion>,
     /// The paths of all files in [`INFO_DIR`].
-    pub info: Vec<String>,
+    pub info_paths: Vec<String>,
 }
 
-impl Database {
-    pub fn read(root: &mut Root) -> Result<Self, PackageError> {
-        let content = root.read(DIVERSIONS).map_err(PackageError::io("read", DIVERSIONS))?;
-        let info = root.children(INFO).map_err(PackageError::io("read", INFO))?;
-        Ok(Self { diversions: diversions(&content), info })
+impl DpkgDatabase {
+    pub fn read(root: &mut SystemRoot) -> Result<Self, PackageError> {
+        let content =
+            root.read(DIVERSIONS_PATH).map_err(PackageError::io("read", DIVERSIONS_PATH))?;
+        let info = root.children(INFO_DIR).map_err(PackageError::io("read", INFO_DIR))?;
+        Ok(Self { diversions: parse_diversions(&content), info_paths: info })
     }
 
     /// Returns where a package's file `path` really is on this machine, after diversions and
     /// directory symlinks.
-    pub(crate) fn location(&self, root: &mut Root, package: &str, path: &str) -> String {
-        let diverted = self.diversions.get(path).filter(|diversion| diversion.by != package);
+    pub(crate) fn location(&self, root: &mut SystemRoot, package: &str, path: &str) -> String {
+        let diverted =
+            self.diversions.get(path).filter(|diversion| diversion.diverted_by != package);
         root.resolve_directory(diverted.map_or(path, |diversion| &diversion.to))
     }
 
     /// Returns each package's name with the path of its `.list` file.
-    pub fn lists(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.info.iter().filter_map(|path| match info_file(path)? {
+    pub fn file_lists(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.info_paths.iter().filter_map(|path| match parse_info_path(path)? {
             (package, "list") => Some((without_architecture(package), path.as_str())),
             _ => None,
         })
@@ -71,15 +73,15 @@ impl Database {
 }
 
 /// Returns the paths in a package's `.list` file, in the order in which they were unpacked.
-pub(crate) fn read_list(root: &mut Root, list: &str) -> Result<Vec<String>, PackageError> {
+pub(crate) fn read_list(root: &mut SystemRoot, list: &str) -> Result<Vec<String>, PackageError> {
     let content = root.read(list).map_err(PackageError::io("read", list))?;
     let paths = content.split(|byte| *byte == b'\n').filter(|path| path.starts_with(b"/"));
-    Ok(paths.filter(|path| *path != b"/.").map(encode).collect())
+    Ok(paths.filter(|path| *path != b"/.").map(encode_bytes).collect())
 }
 
 /// Returns the conffiles in a stanza of dpkg's status, each with the MD5 digest of the shipped
 /// file. Conffiles that the package no longer ships have no digest.
-pub fn conffiles(stanza: &str) -> BTreeMap<String, Option<&str>> {
+pub fn parse_conffiles(stanza: &str) -> BTreeMap<String, Option<&str>> {
     let lines = stanza.lines().skip_while(|line| !line.starts_with("Conffiles:")).skip(1);
     let parse = |line| {
         let mut rest: &str = line;
@@ -87,13 +89,13 @@ pub fn conffiles(stanza: &str) -> BTreeMap<String, Option<&str>> {
             rest = rest.strip_suffix(flag).unwrap_or(rest);
         }
         let (path, digest) = rest.rsplit_once(' ')?;
-        Some((encode(path.as_bytes()), (rest == line).then_some(digest)))
+        Some((encode_bytes(path.as_bytes()), (rest == line).then_some(digest)))
     };
     lines.map_while(|line| line.strip_prefix(' ')).filter_map(parse).collect()
 }
 
 /// Reconstructs a package's control file from its stanza in dpkg's status.
-pub fn control_file(stanza: &str) -> String {
+pub fn reconstruct_control_file(stanza: &str) -> String {
     const ADDED_BY_DPKG: [&str; 5] =
         ["Status:", "Config-Version:", "Conffiles:", "Triggers-Pending:", "Triggers-Awaited:"];
     let mut is_kept = true;
@@ -108,7 +110,7 @@ pub fn control_file(stanza: &str) -> String {
 
 /// The installed versions of one package name across all architectures, according to dpkg's status.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Presence {
+pub(crate) struct InstalledVersions {
     /// Pairs of architecture and version.
     pub versions: BTreeSet<(String, String)>,
     pub is_broken: bool,
@@ -116,9 +118,9 @@ pub(crate) struct Presence {
 
 /// Parses dpkg's status file into the packages that are fully or partly installed. Removed packages
 /// with leftover conffiles are omitted.
-pub(crate) fn present(status: &[u8]) -> BTreeMap<String, Presence> {
-    let mut packages: BTreeMap<String, Presence> = BTreeMap::new();
-    for (_, stanza) in Records::parse(Format::Packages, status).iter() {
+pub(crate) fn parse_installed_versions(status: &[u8]) -> BTreeMap<String, InstalledVersions> {
+    let mut packages: BTreeMap<String, InstalledVersions> = BTreeMap::new();
+    for (_, stanza) in FileRecords::parse(RecordFormat::Packages, status).iter() {
         let stanza = String::from_utf8_lossy(stanza);
         let field = |name| control::field(&stanza, name).unwrap_or_default();
         let state = field("Status");
@@ -152,15 +154,15 @@ Triggers-Pending: x
 ";
 
     #[test]
-    fn a_control_file_lacks_what_dpkg_has_added() {
+    fn control_file_omits_the_fields_that_dpkg_added() {
         let expected =
             "Package: web\nVersion: 2\nDescription: a server\n Status: part of the description\n";
-        assert_eq!(control_file(STANZA), expected);
+        assert_eq!(reconstruct_control_file(STANZA), expected);
     }
 
     #[test]
     fn only_conffiles_that_are_still_shipped_have_a_digest() {
-        let found: Vec<_> = conffiles(STANZA).into_iter().collect();
+        let found: Vec<_> = parse_conffiles(STANZA).into_iter().collect();
         let expected = [("/etc/a b", Some("0123")), ("/etc/old", None), ("/etc/older", None)];
         assert_eq!(found, expected.map(|(path, digest)| (path.to_owned(), digest)));
     }

@@ -5,50 +5,54 @@ use std::collections::BTreeSet;
 
 use super::{
     database,
-    manifest::{Entry, Files, Kind, Manifest, differing, is_same, is_within, parents, split},
+    manifest::{
+        FileEntries, FileEntry, FileKind, FileManifest, differing_paths, is_same_state, is_within,
+        parent_dirs, split_path,
+    },
     scope,
 };
 
 #[derive(Debug)]
-pub struct History {
-    pub before: Manifest,
-    pub after: Manifest,
-    pub start: Manifest,
+pub struct FileHistory {
+    pub before: FileManifest,
+    pub after: FileManifest,
+    pub start: FileManifest,
     /// The paths that an administrator or another program has changed since the installation.
-    foreign: BTreeSet<String>,
+    externally_changed: BTreeSet<String>,
 }
 
-impl History {
-    pub fn new(before: Manifest, after: Manifest, start: Manifest) -> Self {
+impl FileHistory {
+    pub fn new(before: FileManifest, after: FileManifest, start: FileManifest) -> Self {
         let interrupted = before.foreign.iter().chain(&after.foreign).chain(&start.foreign);
-        let mut foreign: BTreeSet<String> =
-            differing(&after.files, &start.files).chain(interrupted).cloned().collect();
+        let mut externally_changed: BTreeSet<String> =
+            differing_paths(&after.files, &start.files).chain(interrupted).cloned().collect();
         // If an administrator has finished the installation by hand, the files that dpkg unpacked
         // then are not external changes.
-        let unpacked_since = foreign.iter().filter_map(|path| match database::info_file(path)? {
-            (package, "md5sums") => before.owned.get(database::without_architecture(package)),
-            _ => None,
-        });
+        let unpacked_since =
+            externally_changed.iter().filter_map(|path| match database::parse_info_path(path)? {
+                (package, "md5sums") => before.owned.get(database::without_architecture(package)),
+                _ => None,
+            });
         for path in unpacked_since.flatten().collect::<Vec<_>>() {
             if !scope::is_configuration(path) {
-                foreign.remove(path);
+                externally_changed.remove(path);
             }
         }
         // A file that the rollback keeps needs its parent directories, even if the update has
         // created them.
-        let staying = foreign.iter().filter(|path| start.files.contains_key(*path));
-        let needed: Vec<String> = (staying.flat_map(|path| parents(path)))
+        let staying = externally_changed.iter().filter(|path| start.files.contains_key(*path));
+        let needed: Vec<String> = (staying.flat_map(|path| parent_dirs(path)))
             .filter(|parent| {
                 is_directory(&start.files, parent) && !is_directory(&before.files, parent)
             })
             .map(str::to_owned)
             .collect();
-        foreign.extend(needed);
-        Self { before, after, start, foreign }
+        externally_changed.extend(needed);
+        Self { before, after, start, externally_changed }
     }
 
-    pub(crate) fn is_foreign(&self, path: &str) -> bool {
-        self.foreign.contains(path)
+    pub(crate) fn is_externally_changed(&self, path: &str) -> bool {
+        self.externally_changed.contains(path)
     }
 
     /// Returns whether a file was changed externally while a transaction was interrupted. It is
@@ -61,7 +65,7 @@ impl History {
 
     /// Returns whether a file's owner, mode or extended attributes were changed after the
     /// installation.
-    pub(crate) fn has_foreign_access(&self, path: &str) -> bool {
+    pub(crate) fn has_external_access_change(&self, path: &str) -> bool {
         let [after, start] =
             [&self.after, &self.start].map(|at| at.files.get(path).map(|entry| &entry.access));
         after != start
@@ -69,36 +73,39 @@ impl History {
 
     /// Returns the directories that the update has replaced with a symbolic link.
     pub(crate) fn linked_directories(&self) -> impl Iterator<Item = &str> {
-        let links =
-            self.start.files.iter().filter(|(_, entry)| matches!(entry.kind, Kind::Symlink { .. }));
-        links
-            .map(|(path, _)| path.as_str())
-            .filter(|path| is_directory(&self.before.files, path) && !self.is_foreign(path))
+        let links = self
+            .start
+            .files
+            .iter()
+            .filter(|(_, entry)| matches!(entry.kind, FileKind::Symlink { .. }));
+        links.map(|(path, _)| path.as_str()).filter(|path| {
+            is_directory(&self.before.files, path) && !self.is_externally_changed(path)
+        })
     }
 
     /// Returns the state that a path should have after the rollback, or `None` if it should not
     /// exist.
-    pub fn target(&self, path: &str) -> Option<Entry> {
-        if parents(path)
-            .any(|parent| self.is_foreign(parent) && !is_directory(&self.start.files, parent))
-        {
+    pub fn target_state(&self, path: &str) -> Option<FileEntry> {
+        if parent_dirs(path).any(|parent| {
+            self.is_externally_changed(parent) && !is_directory(&self.start.files, parent)
+        }) {
             return None;
         }
         let [before, after, start] =
             [&self.before, &self.after, &self.start].map(|at| at.files.get(path));
-        if !self.is_foreign(path) {
+        if !self.is_externally_changed(path) {
             return before.cloned();
         }
         match (after, start) {
             // If only the owner or mode was changed, keep that change but restore the content.
             // Otherwise a chmod would leave the new version's program in the old package.
             (Some(after), Some(start))
-                if matches!(start.kind, Kind::File { .. })
-                    && start.has_content_of(after)
+                if matches!(start.kind, FileKind::File { .. })
+                    && start.has_same_content(after)
                     && !scope::is_configuration(path)
                     && !self.is_changed_during_interruption(path) =>
             {
-                before.map(|before| Entry { access: start.access.clone(), ..before.clone() })
+                before.map(|before| FileEntry { access: start.access.clone(), ..before.clone() })
             }
             _ => start.cloned(),
         }
@@ -107,9 +114,9 @@ impl History {
     /// Returns a note for each externally changed path that the rollback leaves as it is.
     pub fn notes(&self) -> Vec<String> {
         let is_listed = |path: &&String| {
-            let is_database = scope::is_state(path) && !is_within(path, "/etc");
-            let parent = split(path).0;
-            let has_moved_with_parent = self.is_foreign(parent)
+            let is_database = scope::is_config_or_database(path) && !is_within(path, "/etc");
+            let parent = split_path(path).0;
+            let has_moved_with_parent = self.is_externally_changed(parent)
                 && is_directory(&self.after.files, parent)
                     != is_directory(&self.start.files, parent);
             !is_database && !has_moved_with_parent
@@ -122,12 +129,14 @@ impl History {
             }
         };
         // List the paths that the update had changed too first, because they matter most.
-        let (both, others): (Vec<_>, Vec<_>) = (self.foreign.iter().filter(is_listed))
-            .partition(|path| !is_same(self.before.files.get(*path), self.after.files.get(*path)));
+        let (both, others): (Vec<_>, Vec<_>) = (self.externally_changed.iter().filter(is_listed))
+            .partition(|path| {
+                !is_same_state(self.before.files.get(*path), self.after.files.get(*path))
+            });
         both.into_iter().chain(others).map(note).collect()
     }
 }
 
-fn is_directory(files: &Files, path: &str) -> bool {
-    files.get(path).is_some_and(Entry::is_directory)
+fn is_directory(files: &FileEntries, path: &str) -> bool {
+    files.get(path).is_some_and(FileEntry::is_directory)
 }

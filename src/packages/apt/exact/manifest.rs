@@ -21,11 +21,11 @@ const SCHEMA: u32 = 1;
 
 /// File entries keyed by absolute path. No path has a symbolic link in its directory part, and a
 /// directory sorts before its contents.
-pub(crate) type Files = BTreeMap<String, Entry>;
+pub(crate) type FileEntries = BTreeMap<String, FileEntry>;
 
 /// The point in an update at which a manifest is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum ManifestMoment {
     /// During staging. This manifest lists the files in the rebuilt packages.
     Staged,
     /// Immediately before the update is installed.
@@ -36,7 +36,7 @@ pub enum Moment {
     Start,
 }
 
-impl Moment {
+impl ManifestMoment {
     /// Returns the manifest's path without extension, relative to the plan's `back` directory.
     pub(crate) fn stem(self) -> &'static str {
         match self {
@@ -47,22 +47,22 @@ impl Moment {
         }
     }
 
-    pub fn path(self, back: &Path) -> PathBuf {
-        back.join(format!("{}.json", self.stem()))
+    pub fn path(self, rollback_dir: &Path) -> PathBuf {
+        rollback_dir.join(format!("{}.json", self.stem()))
     }
 }
 
 /// Sets of file paths, keyed by package name.
-pub(crate) type Owned = BTreeMap<String, BTreeSet<String>>;
+pub(crate) type PathsByPackage = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Manifest {
-    pub files: Files,
+pub(crate) struct FileManifest {
+    pub files: FileEntries,
     /// The paths in the new packages. Only set in the staging manifest.
-    pub shipped: Owned,
+    pub shipped: PathsByPackage,
     /// The locations on this machine of the files of each package's old and new version. Only set
     /// in the manifest from before the installation.
-    pub owned: Owned,
+    pub owned: PathsByPackage,
     /// The directories that also contain paths missing from `files`. Only set in the manifest from
     /// before the installation.
     pub incomplete: BTreeSet<String>,
@@ -71,34 +71,34 @@ pub(crate) struct Manifest {
     pub foreign: BTreeSet<String>,
 }
 
-impl Manifest {
-    pub fn load(back: &Path, moment: Moment) -> Result<Option<Self>, PackageError> {
-        Ok(state_file::read(&moment.path(back), SCHEMA)?)
+impl FileManifest {
+    pub fn load(rollback_dir: &Path, moment: ManifestMoment) -> Result<Option<Self>, PackageError> {
+        Ok(state_file::read(&moment.path(rollback_dir), SCHEMA)?)
     }
 
     /// Stores the manifest durably. The file copies that it refers to must already be on disk.
-    pub fn store(&self, back: &Path, moment: Moment) -> Result<(), PackageError> {
+    pub fn store(&self, rollback_dir: &Path, moment: ManifestMoment) -> Result<(), PackageError> {
         #[derive(Serialize)]
-        struct Document<'a> {
+        struct VersionedManifest<'a> {
             schema: u32,
             #[serde(flatten)]
-            manifest: &'a Manifest,
+            manifest: &'a FileManifest,
         }
-        let path = moment.path(back);
-        serde_json::to_vec(&Document { schema: SCHEMA, manifest: self })
+        let path = moment.path(rollback_dir);
+        serde_json::to_vec(&VersionedManifest { schema: SCHEMA, manifest: self })
             .map_err(Into::into)
             .and_then(|json| state_file::replace(&path, &json, 0o600))
             .map_err(PackageError::io("write", &path))?;
-        durable::sync(back)
+        durable::sync(rollback_dir)
     }
 }
 
 /// The recorded state of a regular file, directory or symbolic link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    pub kind: Kind,
-    pub access: Access,
-    pub stamp: Stamp,
+pub struct FileEntry {
+    pub kind: FileKind,
+    pub access: FileAccess,
+    pub stamp: FileStamp,
     /// The location of a regular file's saved content, if it was saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<SavedCopy>,
@@ -106,7 +106,7 @@ pub struct Entry {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum FileKind {
     File { size: u64 },
     Directory,
     Symlink { target: String },
@@ -114,7 +114,7 @@ pub enum Kind {
 
 /// A file's owner, mode and extended attributes, which include capabilities and ACLs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct FileAccess {
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
@@ -125,7 +125,7 @@ pub struct Access {
 /// A file's inode and timestamps. They change whenever the file does, so a file with a known stamp
 /// need not be read again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stamp {
+pub(crate) struct FileStamp {
     pub inode: u64,
     /// The modification time, as seconds and nanoseconds.
     pub mtime: (i64, i64),
@@ -142,9 +142,9 @@ pub(crate) struct SavedCopy {
     pub blake3: String,
 }
 
-impl Entry {
+impl FileEntry {
     pub(crate) fn is_directory(&self) -> bool {
-        self.kind == Kind::Directory
+        self.kind == FileKind::Directory
     }
 
     /// Returns whether this entry is the same file as `earlier`, and was not touched in between.
@@ -154,39 +154,42 @@ impl Entry {
 
     /// Compares the type and content of two entries. Regular files without a digest are compared by
     /// size and modification time.
-    pub(crate) fn has_content_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
         self.kind == other.kind
             && match (&self.kind, &self.copy, &other.copy) {
-                (Kind::File { .. }, Some(own), Some(other)) => own.blake3 == other.blake3,
-                (Kind::File { .. }, ..) => self.stamp.mtime == other.stamp.mtime,
-                (Kind::Directory | Kind::Symlink { .. }, ..) => true,
+                (FileKind::File { .. }, Some(own), Some(other)) => own.blake3 == other.blake3,
+                (FileKind::File { .. }, ..) => self.stamp.mtime == other.stamp.mtime,
+                (FileKind::Directory | FileKind::Symlink { .. }, ..) => true,
             }
     }
 }
 
 /// Returns whether a path has the same state in two manifests. `None` stands for a path that does
 /// not exist.
-pub fn is_same(a: Option<&Entry>, b: Option<&Entry>) -> bool {
+pub fn is_same_state(a: Option<&FileEntry>, b: Option<&FileEntry>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => {
-            a.is_untouched_since(b) || (a.has_content_of(b) && a.access == b.access)
+            a.is_untouched_since(b) || (a.has_same_content(b) && a.access == b.access)
         }
         _ => a.is_none() && b.is_none(),
     }
 }
 
 /// Returns the paths whose state differs between two manifests.
-pub(crate) fn differing<'a>(a: &'a Files, b: &'a Files) -> impl Iterator<Item = &'a String> {
+pub(crate) fn differing_paths<'a>(
+    a: &'a FileEntries,
+    b: &'a FileEntries,
+) -> impl Iterator<Item = &'a String> {
     let paths = a.keys().chain(b.keys().filter(|path| !a.contains_key(*path)));
-    paths.filter(|path| !is_same(a.get(*path), b.get(*path)))
+    paths.filter(|path| !is_same_state(a.get(*path), b.get(*path)))
 }
 
-pub(crate) fn encode(bytes: &[u8]) -> String {
+pub(crate) fn encode_bytes(bytes: &[u8]) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
     percent_encode(bytes, ESCAPED).to_string()
 }
 
-pub(crate) fn decode(text: &str) -> OsString {
+pub(crate) fn decode_bytes(text: &str) -> OsString {
     OsString::from_vec(percent_decode_str(text).collect())
 }
 
@@ -196,11 +199,11 @@ pub(crate) fn is_within(path: &str, directory: &str) -> bool {
 }
 
 /// Splits an absolute path into directory and file name. The root directory is the empty string.
-pub fn split(path: &str) -> (&str, &str) {
+pub fn split_path(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 
 /// Returns the ancestors of an absolute path, nearest first, without the root directory.
-pub(crate) fn parents(path: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn parent_dirs(path: &str) -> impl Iterator<Item = &str> {
     path.rmatch_indices('/').map(|(index, _)| &path[..index]).filter(|parent| !parent.is_empty())
 }

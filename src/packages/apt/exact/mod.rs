@@ -17,12 +17,12 @@ mod records;
 mod rollback;
 mod root;
 mod scope;
-mod shared;
+mod shared_files;
 pub(super) mod staging;
 mod target;
 
-pub use self::capture::changed_since;
+pub use self::capture::changed_since_installation;
 pub(super) use self::{
-    rollback::Rollback,
-    target::{Pass, Staying},
+    rollback::FileRollback,
+    target::{RestorePass, RetainedPackages},
 };

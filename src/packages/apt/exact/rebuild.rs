@@ -19,49 +19,54 @@ use md5::{Digest as _, Md5};
 use tar::{Builder, EntryType, Header};
 
 use super::{
-    copies::Digesting,
-    database::{self, Database, INFO},
-    manifest::{Entry, Files, Kind, SavedCopy, decode, split},
-    root::{Root, unless_absent},
+    copies::HashingReader,
+    database::{self, DpkgDatabase, INFO_DIR},
+    manifest::{FileEntries, FileEntry, FileKind, SavedCopy, decode_bytes, split_path},
+    root::{SystemRoot, ignore_not_found},
 };
 use crate::{PackageError, apt::control};
 
 const TAR_BLOCK: u64 = 512;
 
 /// An installed package that is to be rebuilt into a .deb.
-pub struct Source<'a> {
-    pub root: &'a mut Root,
-    pub database: &'a Database,
+pub struct RebuildSource<'a> {
+    pub root: &'a mut SystemRoot,
+    pub database: &'a DpkgDatabase,
     /// The package's stanza in dpkg's status file.
     pub stanza: &'a str,
 }
 
-impl<'a> Source<'a> {
+impl<'a> RebuildSource<'a> {
     /// Writes the rebuilt .deb to `file` in `rollback_dir`, and returns the regular files in the
     /// package.
-    pub(crate) fn rebuild(&mut self, back: &Path, file: &str) -> Result<Files, PackageError> {
+    pub(crate) fn rebuild(
+        &mut self,
+        rollback_dir: &Path,
+        file: &str,
+    ) -> Result<FileEntries, PackageError> {
         let info = self.info_files();
         let list = info.iter().find(|(kind, _)| kind == "list").ok_or_else(|| {
-            PackageError::io("find its file list in", INFO)(io::ErrorKind::NotFound.into())
+            PackageError::io("find its file list in", INFO_DIR)(io::ErrorKind::NotFound.into())
         })?;
         let mut paths = database::read_list(self.root, &list.1)?;
-        let (unchanged, changed) = self.conffiles()?;
+        let (unchanged, changed) = self.partition_conffiles()?;
         paths.retain(|path| !changed.contains(path));
 
-        let deb_path = back.join(file);
+        let deb_path = rollback_dir.join(file);
         let failed = || PackageError::io("write", &deb_path);
-        let control =
-            self.control_archive(&info, &unchanged).map_err(PackageError::io("read", INFO))?;
+        let control = self
+            .build_control_archive(&info, &unchanged)
+            .map_err(PackageError::io("read", INFO_DIR))?;
         let deb = File::create(&deb_path).map_err(failed())?;
         let mut deb = BufWriter::with_capacity(1 << 20, deb);
         let start = begin_deb(&mut deb, &control).map_err(failed())?;
         let mut data = DataArchive {
-            tar: Builder::new(Counting { inner: deb, position: start }),
+            tar: Builder::new(CountingWriter { inner: deb, position: start }),
             file,
-            files: Files::new(),
+            files: FileEntries::new(),
             by_stamp: HashMap::new(),
         };
-        let parents: BTreeSet<&str> = paths.iter().map(|path| split(path).0).collect();
+        let parents: BTreeSet<&str> = paths.iter().map(|path| split_path(path).0).collect();
         for path in &paths {
             let mut location = self.database.location(self.root, self.field("Package"), path);
             // A directory or conffile of the package may be a symbolic link on this machine, as
@@ -86,8 +91,8 @@ impl<'a> Source<'a> {
     fn info_files(&self) -> Vec<(String, String)> {
         let name = self.field("Package");
         let qualified = format!("{name}:{}", self.field("Architecture"));
-        let own = self.database.info.iter().filter_map(|path| {
-            let (package, kind) = database::info_file(path)?;
+        let own = self.database.info_paths.iter().filter_map(|path| {
+            let (package, kind) = database::parse_info_path(path)?;
             (package == name || package == qualified).then(|| (kind.to_owned(), path.clone()))
         });
         own.collect()
@@ -95,13 +100,15 @@ impl<'a> Source<'a> {
 
     /// Splits the package's conffiles into those that still have their shipped content, and all
     /// others.
-    fn conffiles(&mut self) -> Result<(BTreeSet<String>, BTreeSet<String>), PackageError> {
+    fn partition_conffiles(
+        &mut self,
+    ) -> Result<(BTreeSet<String>, BTreeSet<String>), PackageError> {
         let (mut unchanged, mut changed) = (BTreeSet::new(), BTreeSet::new());
         let package = self.field("Package");
-        for (path, shipped) in database::conffiles(self.stanza) {
+        for (path, shipped) in database::parse_conffiles(self.stanza) {
             let location = self.database.location(self.root, package, &path);
             let location = self.root.resolve(&location);
-            let digest = unless_absent(self.root.open(&location).and_then(md5))
+            let digest = ignore_not_found(self.root.open(&location).and_then(md5_hex))
                 .map_err(PackageError::io("read", &location))?;
             let is_unchanged = shipped.is_some() && digest.as_deref() == shipped;
             if is_unchanged { &mut unchanged } else { &mut changed }.insert(path);
@@ -109,7 +116,7 @@ impl<'a> Source<'a> {
         Ok((unchanged, changed))
     }
 
-    fn control_archive(
+    fn build_control_archive(
         &mut self,
         info: &[(String, String)],
         conffiles: &BTreeSet<String>,
@@ -123,10 +130,10 @@ impl<'a> Source<'a> {
             header.set_size(content.len() as u64);
             tar.append_data(&mut header, name, content)
         };
-        add("control", 0o644, database::control_file(self.stanza).as_bytes())?;
+        add("control", 0o644, database::reconstruct_control_file(self.stanza).as_bytes())?;
         if !conffiles.is_empty() {
             let lines: String = conffiles.iter().flat_map(|path| [path, "\n"]).collect();
-            add("conffiles", 0o644, decode(&lines).as_bytes())?;
+            add("conffiles", 0o644, decode_bytes(&lines).as_bytes())?;
         }
         for (kind, path) in info {
             if !matches!(kind.as_str(), "list" | "list-new" | "conffiles" | "control")
@@ -139,7 +146,7 @@ impl<'a> Source<'a> {
     }
 }
 
-fn md5(mut file: File) -> io::Result<String> {
+fn md5_hex(mut file: File) -> io::Result<String> {
     let (mut hasher, mut buffer) = (Md5::new(), vec![0; 64 << 10]);
     loop {
         match file.read(&mut buffer)? {
@@ -151,10 +158,10 @@ fn md5(mut file: File) -> io::Result<String> {
 
 /// The `data.tar` member of a .deb while it is being written.
 struct DataArchive<'a> {
-    tar: Builder<Counting>,
+    tar: Builder<CountingWriter>,
     file: &'a str,
     /// The regular files added so far, keyed by their location on this machine.
-    files: Files,
+    files: FileEntries,
     /// The path and location of each regular file, keyed by inode and ctime, to recognize hard
     /// links.
     by_stamp: HashMap<(u64, (i64, i64)), (String, String)>,
@@ -162,19 +169,19 @@ struct DataArchive<'a> {
 
 impl DataArchive<'_> {
     /// Adds the file at `location` under the name `path`. A file that does not exist is left out.
-    fn append(&mut self, root: &mut Root, path: &str, location: &str) -> io::Result<()> {
+    fn append(&mut self, root: &mut SystemRoot, path: &str, location: &str) -> io::Result<()> {
         let Some(mut entry) = root.entry(location)? else { return Ok(()) };
-        let (mut header, name) = (header(&entry), decode(&path[1..]));
+        let (mut header, name) = (tar_header(&entry), decode_bytes(&path[1..]));
         let size = match &entry.kind {
-            Kind::Directory => {
+            FileKind::Directory => {
                 header.set_entry_type(EntryType::Directory);
                 return self.tar.append_data(&mut header, name, io::empty());
             }
-            Kind::Symlink { target } => {
+            FileKind::Symlink { target } => {
                 header.set_entry_type(EntryType::Symlink);
-                return self.tar.append_link(&mut header, name, decode(target));
+                return self.tar.append_link(&mut header, name, decode_bytes(target));
             }
-            Kind::File { size } => *size,
+            FileKind::File { size } => *size,
         };
         let inode = (entry.stamp.inode, entry.stamp.ctime);
         if let Some((first, first_location)) = self.by_stamp.get(&inode)
@@ -185,7 +192,7 @@ impl DataArchive<'_> {
             // The same file may be listed twice, below /lib and below /usr/lib.
             if first_location != location {
                 header.set_entry_type(EntryType::Link);
-                self.tar.append_link(&mut header, name, decode(&first[1..]))?;
+                self.tar.append_link(&mut header, name, decode_bytes(&first[1..]))?;
                 entry.copy.clone_from(&self.files[first_location].copy);
                 self.files.insert(location.to_owned(), entry);
             }
@@ -193,7 +200,7 @@ impl DataArchive<'_> {
         }
         // If the file changes while it is read, its stamp changes too, so it is saved again before
         // the installation.
-        let mut content = Digesting::new(root.open(location)?.chain(io::repeat(0)).take(size));
+        let mut content = HashingReader::new(root.open(location)?.chain(io::repeat(0)).take(size));
         header.set_size(size);
         self.tar.append_data(&mut header, name, &mut content)?;
         let offset = self.tar.get_ref().position - size.next_multiple_of(TAR_BLOCK);
@@ -205,7 +212,7 @@ impl DataArchive<'_> {
     }
 }
 
-fn header(entry: &Entry) -> Header {
+fn tar_header(entry: &FileEntry) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(EntryType::Regular);
     header.set_mode(entry.access.mode);
@@ -217,12 +224,12 @@ fn header(entry: &Entry) -> Header {
 }
 
 /// A writer that tracks its position without a system call.
-struct Counting {
+struct CountingWriter {
     inner: BufWriter<File>,
     position: u64,
 }
 
-impl Write for Counting {
+impl Write for CountingWriter {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         let count = self.inner.write(buffer)?;
         self.position += count as u64;
@@ -250,7 +257,10 @@ fn begin_deb(deb: &mut BufWriter<File>, control: &[u8]) -> io::Result<u64> {
 }
 
 /// Completes a .deb by filling in the size of `data.tar`, whose content begins at `start`.
-fn finish_deb(Counting { inner: mut deb, position }: Counting, start: u64) -> io::Result<()> {
+fn finish_deb(
+    CountingWriter { inner: mut deb, position }: CountingWriter,
+    start: u64,
+) -> io::Result<()> {
     let header = member_header("data.tar", position - start);
     let expected = member_header("data.tar", 0).len();
     if header.len() != expected {

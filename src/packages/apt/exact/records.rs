@@ -6,14 +6,14 @@ use std::collections::{HashMap, HashSet};
 
 use crate::apt::control;
 
-pub(crate) const STATUS: &str = "/var/lib/dpkg/status";
-pub(crate) const MARKS: &str = "/var/lib/apt/extended_states";
-pub(crate) const DIVERSIONS: &str = "/var/lib/dpkg/diversions";
-pub(crate) const OVERRIDES: &str = "/var/lib/dpkg/statoverride";
+pub(crate) const STATUS_PATH: &str = "/var/lib/dpkg/status";
+pub(crate) const EXTENDED_STATES_PATH: &str = "/var/lib/apt/extended_states";
+pub(crate) const DIVERSIONS_PATH: &str = "/var/lib/dpkg/diversions";
+pub(crate) const STATOVERRIDE_PATH: &str = "/var/lib/dpkg/statoverride";
 
 /// How a shared file is divided into records, and which part of a record is its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum RecordFormat {
     /// Each record is a stanza, keyed by `Package` and `Architecture`.
     Packages,
     /// Each record is a stanza, keyed by `Name`.
@@ -28,13 +28,13 @@ pub enum Format {
     Lines,
 }
 
-impl Format {
+impl RecordFormat {
     /// Returns the record format of a shared file, or `None` for any other path.
-    pub(crate) fn of_path(path: &str) -> Option<Self> {
+    pub(crate) fn for_path(path: &str) -> Option<Self> {
         Some(match path {
-            STATUS | MARKS => Self::Packages,
-            DIVERSIONS => Self::Diversions,
-            OVERRIDES | "/var/lib/ucf/hashfile" | "/var/lib/ucf/registry" => Self::PathLast,
+            STATUS_PATH | EXTENDED_STATES_PATH => Self::Packages,
+            DIVERSIONS_PATH => Self::Diversions,
+            STATOVERRIDE_PATH | "/var/lib/ucf/hashfile" | "/var/lib/ucf/registry" => Self::PathLast,
             "/var/cache/debconf/config.dat"
             | "/var/cache/debconf/passwords.dat"
             | "/var/cache/debconf/templates.dat" => Self::Debconf,
@@ -54,7 +54,7 @@ impl Format {
         }
     }
 
-    fn name(self, record: &str) -> String {
+    fn record_name(self, record: &str) -> String {
         let field = |name| control::field(record, name).unwrap_or_default();
         let line = record.lines().next().unwrap_or_default();
         match self {
@@ -73,18 +73,18 @@ impl Format {
 
 /// Identifies a record in a shared file: its name, and the number of earlier records with that
 /// name.
-pub type Key = (String, usize);
+pub type RecordKey = (String, usize);
 
 /// The parsed records of one version of a shared file.
 #[derive(Debug)]
-pub(crate) struct Records<'a> {
-    format: Format,
-    order: Vec<Key>,
-    by_key: HashMap<Key, &'a [u8]>,
+pub(crate) struct FileRecords<'a> {
+    format: RecordFormat,
+    order: Vec<RecordKey>,
+    by_key: HashMap<RecordKey, &'a [u8]>,
 }
 
-impl<'a> Records<'a> {
-    pub fn parse(format: Format, content: &'a [u8]) -> Self {
+impl<'a> FileRecords<'a> {
+    pub fn parse(format: RecordFormat, content: &'a [u8]) -> Self {
         let mut records = Self { format, order: Vec::new(), by_key: HashMap::new() };
         let mut seen: HashMap<String, usize> = HashMap::new();
         let (mut start, mut end, mut lines) = (0, 0, 0);
@@ -92,7 +92,7 @@ impl<'a> Records<'a> {
             (end, lines) = (end + line.len(), lines + 1);
             let record = &content[start..end];
             if format.is_complete(record, lines) || end == content.len() {
-                let name = format.name(&String::from_utf8_lossy(record));
+                let name = format.record_name(&String::from_utf8_lossy(record));
                 let count = seen.entry(name.clone()).and_modify(|count| *count += 1).or_default();
                 records.order.push((name.clone(), *count));
                 records.by_key.insert((name, *count), record);
@@ -102,17 +102,17 @@ impl<'a> Records<'a> {
         records
     }
 
-    pub fn get(&self, key: &Key) -> Option<&'a [u8]> {
+    pub fn get(&self, key: &RecordKey) -> Option<&'a [u8]> {
         self.by_key.get(key).copied()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &'a [u8])> {
+    pub fn iter(&self) -> impl Iterator<Item = (&RecordKey, &'a [u8])> {
         self.order.iter().map(|key| (key, self.by_key[key]))
     }
 
     /// Returns the merged file content. Records whose key `restore` accepts are taken from
     /// `before`, and all others from `self`.
-    pub fn merge(&self, before: &Self, restore: impl Fn(&Key) -> bool) -> Vec<u8> {
+    pub fn merge(&self, before: &Self, restore: impl Fn(&RecordKey) -> bool) -> Vec<u8> {
         let mut merged = Vec::new();
         let mut done = HashSet::new();
         for key in before.order.iter().chain(&self.order).filter(|key| done.insert(*key)) {
@@ -138,23 +138,28 @@ mod tests {
     #[test]
     fn only_the_chosen_records_are_restored() {
         for (format, before, now, expected) in [
-            (Format::Accounts, "a:1\nb:1", "a:2\nb:2\nx:2\nk:2\n", "a:1\nb:1\nk:2\n"),
-            (Format::Accounts, "a:1\na:2\nk:1\n", "a:3\n", "a:1\na:2\n"),
-            (Format::Diversions, "/a\n/b\n:\n", "k\n/c\np\n/x\n/y\np\n", "/a\n/b\n:\nk\n/c\np\n"),
+            (RecordFormat::Accounts, "a:1\nb:1", "a:2\nb:2\nx:2\nk:2\n", "a:1\nb:1\nk:2\n"),
+            (RecordFormat::Accounts, "a:1\na:2\nk:1\n", "a:3\n", "a:1\na:2\n"),
             (
-                Format::PathLast,
+                RecordFormat::Diversions,
+                "/a\n/b\n:\n",
+                "k\n/c\np\n/x\n/y\np\n",
+                "/a\n/b\n:\nk\n/c\np\n",
+            ),
+            (
+                RecordFormat::PathLast,
                 "root root 755 /a b\n",
                 "root adm 750 /a b\n",
                 "root root 755 /a b\n",
             ),
             (
-                Format::Debconf,
+                RecordFormat::Debconf,
                 "Name: a\n",
                 "Name: k\n\nName: a\nValue: 1\n",
                 "Name: a\n\nName: k\n\n",
             ),
         ] {
-            let parse = |text: &'static str| Records::parse(format, text.as_bytes());
+            let parse = |text: &'static str| FileRecords::parse(format, text.as_bytes());
             let merged = parse(now).merge(&parse(before), |(name, _)| name != "k");
             assert_eq!(String::from_utf8(merged).unwrap(), expected, "{format:?}");
         }
@@ -166,21 +171,21 @@ mod tests {
         #[test]
         fn restoring_everything_gives_the_earlier_bytes(
             format in prop::sample::select(vec![
-                Format::Packages, Format::Debconf, Format::Diversions, Format::PathLast, Format::Accounts, Format::Lines,
+                RecordFormat::Packages, RecordFormat::Debconf, RecordFormat::Diversions, RecordFormat::PathLast, RecordFormat::Accounts, RecordFormat::Lines,
             ]),
             before in file(),
             now in file(),
         ) {
-            let (earlier, current) = (Records::parse(format, &before), Records::parse(format, &now));
+            let (earlier, current) = (FileRecords::parse(format, &before), FileRecords::parse(format, &now));
             prop_assert_eq!(current.merge(&earlier, |_| true), before.clone());
             prop_assert_eq!(current.merge(&current, |_| false), now.clone());
         }
     }
 
     fn file() -> impl Strategy<Value = Vec<u8>> {
-        let pieces: Vec<&[u8]> =
+        let fragments: Vec<&[u8]> =
             vec![b"\n", b"\n\n", b"Package: ", b"Name: ", b"a", b":", b" /", b"\xff"];
-        prop::collection::vec(prop::sample::select(pieces), 0..30)
-            .prop_map(|pieces| pieces.concat())
+        prop::collection::vec(prop::sample::select(fragments), 0..30)
+            .prop_map(|fragments| fragments.concat())
     }
 }

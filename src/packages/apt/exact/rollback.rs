@@ -13,26 +13,26 @@ use lockkeeper_host::layout::Layout;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::{
-    capture::Capture,
-    changes::{self, Change},
+    capture::ManifestRecorder,
+    changes::{self, FileChange},
     copies,
-    database::{self, Presence},
-    history::History,
-    manifest::Entry,
-    records::{DIVERSIONS, Format, STATUS},
-    root::Root,
-    scope::Scanner,
-    shared::Merger,
-    target::{Decision, Pass, Staying, Targets, Versions},
+    database::{self, InstalledVersions},
+    history::FileHistory,
+    manifest::FileEntry,
+    records::{DIVERSIONS_PATH, RecordFormat, STATUS_PATH},
+    root::SystemRoot,
+    scope::FileScanner,
+    shared_files::SharedFileMerger,
+    target::{PathDecision, RestorePass, RestoreTargets, RetainedPackages, VersionTimeline},
 };
 use crate::{
     PackageError,
-    apt::{hooks::Hooks, program::program},
+    apt::{hooks::AptHooks, program::noninteractive_command},
 };
 
 /// The result of a restore pass, as messages for the administrator.
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct RestoreReport {
     /// One message for each item that could not be restored.
     pub failures: Vec<String>,
     /// One message for each item that was deliberately left unchanged.
@@ -40,32 +40,32 @@ pub struct Report {
 }
 
 #[derive(Debug)]
-pub struct Rollback {
+pub struct FileRollback {
     /// The plan's directory. `rollback_dir` is its subdirectory `back`.
-    directory: PathBuf,
-    back: PathBuf,
-    history: History,
-    packages_before: BTreeMap<String, Presence>,
-    packages_after: BTreeMap<String, Presence>,
-    previous: BTreeMap<String, Option<String>>,
+    plan_dir: PathBuf,
+    rollback_dir: PathBuf,
+    history: FileHistory,
+    packages_before: BTreeMap<String, InstalledVersions>,
+    packages_after: BTreeMap<String, InstalledVersions>,
+    previous_versions: BTreeMap<String, Option<String>>,
     /// Directories with unsaved data that the update has moved. Each symbolic link is followed by
     /// its target.
     moved: Vec<String>,
 }
 
-impl Rollback {
+impl FileRollback {
     /// Starts a rollback by recording the current state of the files. Returns `None` if no manifest
     /// was recorded before the installation.
     pub fn begin(layout: &Layout, plan: &Plan) -> Result<Option<Self>, PackageError> {
-        let Some(mut capture) = Capture::load(layout, &plan.id)? else { return Ok(None) };
-        let after = capture.after()?;
-        let start = capture.start(&after)?;
-        let Capture { mut root, directory, back, before } = capture;
-        let history = History::new(before, after, start);
+        let Some(mut capture) = ManifestRecorder::load(layout, &plan.id)? else { return Ok(None) };
+        let after = capture.load_or_record_after()?;
+        let start = capture.record_rollback_start(&after)?;
+        let ManifestRecorder { mut root, plan_dir, rollback_dir, before } = capture;
+        let history = FileHistory::new(before, after, start);
         let moved =
             history.linked_directories().filter(|path| history.before.incomplete.contains(*path));
         let moved = moved.flat_map(|path| [path.to_owned(), root.resolve(path)]).collect();
-        let History { before, after, .. } = &history;
+        let FileHistory { before, after, .. } = &history;
         let changed =
             plan.packages.iter().map(|package| (package.name.clone(), package.from.clone()));
         let removed = plan
@@ -77,13 +77,21 @@ impl Rollback {
         let mut previous: Vec<_> = changed.chain(removed).collect();
         previous.sort();
         Ok(Some(Self {
-            packages_before: database::present(&copies::read(&back, &before.files, STATUS)?),
-            packages_after: database::present(&copies::read(&back, &after.files, STATUS)?),
-            previous: previous.into_iter().collect(),
+            packages_before: database::parse_installed_versions(&copies::read_copy(
+                &rollback_dir,
+                &before.files,
+                STATUS_PATH,
+            )?),
+            packages_after: database::parse_installed_versions(&copies::read_copy(
+                &rollback_dir,
+                &after.files,
+                STATUS_PATH,
+            )?),
+            previous_versions: previous.into_iter().collect(),
             moved,
             history,
-            directory,
-            back,
+            plan_dir,
+            rollback_dir,
         }))
     }
 
@@ -91,64 +99,73 @@ impl Rollback {
     pub async fn restore(
         &self,
         layout: &Layout,
-        pass: Pass,
-        staying: &Staying,
+        pass: RestorePass,
+        retained: &RetainedPackages,
         log: &File,
-    ) -> Result<Report, PackageError> {
-        let mut root = Root::new(layout.root());
-        let now = database::present(&root.read(STATUS).map_err(PackageError::io("read", STATUS))?);
-        let versions = Versions {
+    ) -> Result<RestoreReport, PackageError> {
+        let mut root = SystemRoot::new(layout.root());
+        let now = database::parse_installed_versions(
+            &root.read(STATUS_PATH).map_err(PackageError::io("read", STATUS_PATH))?,
+        );
+        let versions = VersionTimeline {
             before: &self.packages_before,
             after: &self.packages_after,
             now: &now,
-            previous: &self.previous,
+            previous: &self.previous_versions,
         };
-        let targets = Targets::new(&self.history, &self.moved, pass, staying, versions);
-        let (files, shared) = self.compare(&mut root, pass, &targets)?;
-        if files.is_empty() && pass == Pass::Configuration {
-            return Ok(Report::default());
+        let targets = RestoreTargets::new(&self.history, &self.moved, pass, retained, versions);
+        let (files, shared) = self.compute_changes(&mut root, pass, &targets)?;
+        if files.is_empty() && pass == RestorePass::Configuration {
+            return Ok(RestoreReport::default());
         }
         // apt's hooks may have to make a read-only /usr writable, or commit /etc.
-        let hooks = Hooks::read(layout).await;
-        hooks.before(layout, log).await?;
+        let hooks = AptHooks::read(layout).await;
+        hooks.run_pre_invoke(layout, log).await?;
         for change in &files {
             let _ = writeln!(&*log, "lockkeeper: restoring {}", change.path);
         }
         let report = self.apply(layout, &mut root, &targets, &files, &shared);
-        hooks.after(layout, log).await?;
+        hooks.run_post_invoke(layout, log).await?;
         let has_units = files.iter().any(|change| change.path.contains("/systemd/system"));
         if has_units && layout.is_running_system() {
-            program(layout, "systemctl").arg("daemon-reload").run_apart(log).await?;
+            noninteractive_command(layout, "systemctl")
+                .arg("daemon-reload")
+                .run_detached(log)
+                .await?;
         }
         report
     }
 
     /// Returns the changes that this pass makes to ordinary files, and the shared files that it
     /// merges.
-    fn compare(
+    fn compute_changes(
         &self,
-        root: &mut Root,
-        pass: Pass,
-        targets: &Targets<'_>,
-    ) -> Result<(Vec<Change>, Vec<Shared>), PackageError> {
-        let History { before, start, .. } = &self.history;
+        root: &mut SystemRoot,
+        pass: RestorePass,
+        targets: &RestoreTargets<'_>,
+    ) -> Result<(Vec<FileChange>, Vec<SharedFile>), PackageError> {
+        let FileHistory { before, start, .. } = &self.history;
         let known = || before.files.keys().chain(start.files.keys());
-        let mut scanner = Scanner::new(root)?.configuration()?;
+        let mut scanner = FileScanner::new(root)?.scan_configuration()?;
         scanner = match pass {
-            Pass::Configuration => scanner.paths(known().filter(|path| targets.is_early(path)))?,
-            Pass::Everything => scanner.packages(&before.owned)?.paths(known())?,
+            RestorePass::Configuration => {
+                scanner.scan_paths(known().filter(|path| targets.is_in_first_pass(path)))?
+            }
+            RestorePass::Everything => scanner.scan_packages(&before.owned)?.scan_paths(known())?,
         };
-        let now = scanner.take();
+        let now = scanner.take_entries();
         let paths: BTreeSet<&String> =
             known().chain(now.keys()).filter(|path| !scanner.is_excluded(path)).collect();
         let (mut files, mut shared) = (Vec::new(), Vec::new());
         for path in paths {
             let now = now.get(path);
             match targets.decide(path, now) {
-                Decision::Leave => {}
-                Decision::Restore(target) => files.extend(Change::between(root, path, now, target)),
-                Decision::Merge(format) => {
-                    shared.push(Shared { path: path.clone(), format, now: now.cloned() });
+                PathDecision::Leave => {}
+                PathDecision::Restore(target) => {
+                    files.extend(FileChange::between(root, path, now, target))
+                }
+                PathDecision::Merge(format) => {
+                    shared.push(SharedFile { path: path.clone(), format, now: now.cloned() });
                 }
             }
         }
@@ -160,35 +177,35 @@ impl Rollback {
     fn apply(
         &self,
         layout: &Layout,
-        root: &mut Root,
-        targets: &Targets<'_>,
-        files: &[Change],
-        shared: &[Shared],
-    ) -> Result<Report, PackageError> {
-        let place = (self.directory.as_path(), self.back.as_path());
-        let mut failures = changes::apply(root, place, files)?;
-        let mut merger = Merger {
+        root: &mut SystemRoot,
+        targets: &RestoreTargets<'_>,
+        files: &[FileChange],
+        shared: &[SharedFile],
+    ) -> Result<RestoreReport, PackageError> {
+        let dirs = (self.plan_dir.as_path(), self.rollback_dir.as_path());
+        let mut failures = changes::apply_changes(root, dirs, files)?;
+        let mut merger = SharedFileMerger {
             root,
-            back: &self.back,
+            rollback_dir: &self.rollback_dir,
             history: &self.history,
             targets,
-            users: Vec::new(),
-            groups: Vec::new(),
+            kept_users: Vec::new(),
+            kept_groups: Vec::new(),
         };
-        if shared.iter().any(|file| file.path == DIVERSIONS) {
-            merger.undo_renames()?;
+        if shared.iter().any(|file| file.path == DIVERSIONS_PATH) {
+            merger.revert_diversion_renames()?;
         }
-        if shared.iter().any(|file| file.format == Format::Accounts) {
-            merger.find_used_accounts(layout.state())?;
+        if shared.iter().any(|file| file.format == RecordFormat::Accounts) {
+            merger.find_used_accounts(layout.state_dir())?;
         }
         // passwd(1) and useradd(8) also lock `/etc/.pwd.lock` (see lckpwdf(3)).
-        let accounts_lock = File::options().write(true).open(layout.at("etc/.pwd.lock"));
+        let accounts_lock = File::options().write(true).open(layout.system_path("etc/.pwd.lock"));
         if let Ok(lock) = &accounts_lock {
             let _ = fcntl_lock(lock, FlockOperation::LockExclusive);
         }
         let mut records = Vec::new();
         for file in shared {
-            records.extend(merger.change(&file.path, file.format, file.now.as_ref())?);
+            records.extend(merger.compute_change(&file.path, file.format, file.now.as_ref())?);
         }
         let moved = self
             .moved
@@ -201,14 +218,14 @@ impl Rollback {
         // Reverse the order, so that dpkg's overrides are removed before the accounts that they
         // name.
         records.reverse();
-        failures.extend(changes::apply(root, place, &records)?);
-        Ok(Report { failures, notes })
+        failures.extend(changes::apply_changes(root, dirs, &records)?);
+        Ok(RestoreReport { failures, notes })
     }
 }
 
 /// A file that many packages share, and that is restored record by record.
-struct Shared {
+struct SharedFile {
     path: String,
-    format: Format,
-    now: Option<Entry>,
+    format: RecordFormat,
+    now: Option<FileEntry>,
 }

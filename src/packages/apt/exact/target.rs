@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    database::{self, Presence},
-    history::History,
-    manifest::{Entry, Kind, is_same, is_within},
-    records::{Format, STATUS},
+    database::{self, InstalledVersions},
+    history::FileHistory,
+    manifest::{FileEntry, FileKind, is_same_state, is_within},
+    records::{RecordFormat, STATUS_PATH},
     scope,
 };
 
 /// One of the two passes in which a rollback restores files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pass {
+pub(crate) enum RestorePass {
     /// Restores the configuration before dpkg runs, so that the previous versions start their
     /// services with it.
     Configuration,
@@ -22,7 +22,7 @@ pub(crate) enum Pass {
 
 /// The names of a plan's packages that the rollback leaves at their new versions.
 #[derive(Debug, Default)]
-pub(crate) struct Staying {
+pub(crate) struct RetainedPackages {
     /// Newly installed packages that the running kernel consists of or depends on.
     pub kernel: BTreeSet<String>,
     /// Packages whose previous version could not be saved, and packages that dependencies tie to
@@ -30,7 +30,7 @@ pub(crate) struct Staying {
     pub unsaved: BTreeSet<String>,
 }
 
-impl Staying {
+impl RetainedPackages {
     pub fn contains(&self, name: &str) -> bool {
         self.kernel.contains(name) || self.unsaved.contains(name)
     }
@@ -38,15 +38,15 @@ impl Staying {
 
 /// The installed package versions before the update, after it and now, and the versions that the
 /// plan has replaced.
-pub struct Versions<'a> {
-    pub before: &'a BTreeMap<String, Presence>,
-    pub after: &'a BTreeMap<String, Presence>,
-    pub now: &'a BTreeMap<String, Presence>,
+pub struct VersionTimeline<'a> {
+    pub before: &'a BTreeMap<String, InstalledVersions>,
+    pub after: &'a BTreeMap<String, InstalledVersions>,
+    pub now: &'a BTreeMap<String, InstalledVersions>,
     /// The previous version of each package of the plan; `None` for a new package.
     pub previous: &'a BTreeMap<String, Option<String>>,
 }
 
-impl Versions<'_> {
+impl VersionTimeline<'_> {
     fn is_rolled_back(&self, name: &str, previous: Option<&String>) -> bool {
         match self.now.get(name) {
             Some(now) => now.versions.iter().any(|(_, version)| Some(version) == previous),
@@ -67,17 +67,17 @@ impl Versions<'_> {
 
 /// The action that a restore pass takes for one path.
 #[derive(Debug)]
-pub(crate) enum Decision {
+pub(crate) enum PathDecision {
     Leave,
     /// Restore the path to the given entry, or remove it if there is none.
-    Restore(Option<Entry>),
+    Restore(Option<FileEntry>),
     /// Restore the shared file record by record.
-    Merge(Format),
+    Merge(RecordFormat),
 }
 
 /// How a restore pass treats the files of one package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Treatment {
+enum PackageTreatment {
     Restore,
     /// Leave the files unchanged, because the installed version is retained or was not saved.
     Skip,
@@ -87,18 +87,18 @@ enum Treatment {
     RemoveDropIns,
     /// dpkg could not roll the package back, so revert the first pass's changes to its
     /// configuration.
-    Refused,
+    RollbackFailed,
 }
 
 /// Decides for each path what one restore pass does with it.
-pub(crate) struct Targets<'a> {
-    history: &'a History,
-    pass: Pass,
-    versions: Versions<'a>,
-    packages: BTreeMap<&'a str, Treatment>,
+pub(crate) struct RestoreTargets<'a> {
+    history: &'a FileHistory,
+    pass: RestorePass,
+    versions: VersionTimeline<'a>,
+    packages: BTreeMap<&'a str, PackageTreatment>,
     /// The treatment of each path that a package owns. If a path has several owners, a package that
     /// is not restored takes precedence.
-    paths: BTreeMap<&'a str, Treatment>,
+    paths: BTreeMap<&'a str, PackageTreatment>,
     /// Restorable directories that the update has replaced with a symbolic link. They are restored
     /// in the first pass, because dpkg would unpack the previous files through the link and
     /// overwrite another package's files.
@@ -111,40 +111,40 @@ pub(crate) struct Targets<'a> {
     pub is_partial: bool,
 }
 
-impl<'a> Targets<'a> {
+impl<'a> RestoreTargets<'a> {
     pub fn new(
-        history: &'a History,
+        history: &'a FileHistory,
         moved: &'a [String],
-        pass: Pass,
-        staying: &Staying,
-        versions: Versions<'a>,
+        pass: RestorePass,
+        retained: &RetainedPackages,
+        versions: VersionTimeline<'a>,
     ) -> Self {
         let treatment = |name: &str| match (pass, versions.previous.get(name)) {
-            _ if staying.contains(name) && !versions.matches_saved(name) => Treatment::Skip,
-            (Pass::Configuration, Some(Some(_))) => Treatment::Restore,
-            _ if versions.matches_saved(name) => Treatment::Restore,
-            (Pass::Configuration, Some(None)) => Treatment::RemoveDropIns,
-            (Pass::Everything, Some(previous))
+            _ if retained.contains(name) && !versions.matches_saved(name) => PackageTreatment::Skip,
+            (RestorePass::Configuration, Some(Some(_))) => PackageTreatment::Restore,
+            _ if versions.matches_saved(name) => PackageTreatment::Restore,
+            (RestorePass::Configuration, Some(None)) => PackageTreatment::RemoveDropIns,
+            (RestorePass::Everything, Some(previous))
                 if !versions.is_rolled_back(name, previous.as_ref()) =>
             {
-                Treatment::Refused
+                PackageTreatment::RollbackFailed
             }
-            _ => Treatment::Skip,
+            _ => PackageTreatment::Skip,
         };
         let owned = &history.before.owned;
-        let packages: BTreeMap<&str, Treatment> =
+        let packages: BTreeMap<&str, PackageTreatment> =
             owned.keys().map(|name| (name.as_str(), treatment(name))).collect();
         let mut paths = BTreeMap::new();
         for (owned, treatment) in owned.values().zip(packages.values()) {
             for path in owned {
                 let known = paths.entry(path.as_str()).or_insert(*treatment);
-                if *known == Treatment::Restore {
+                if *known == PackageTreatment::Restore {
                     *known = *treatment;
                 }
             }
         }
-        let is_partial = !staying.unsaved.is_empty()
-            || packages.values().any(|found| *found == Treatment::Refused);
+        let is_partial = !retained.unsaved.is_empty()
+            || packages.values().any(|found| *found == PackageTreatment::RollbackFailed);
         let linked = history
             .linked_directories()
             .filter(|path| !history.before.incomplete.contains(*path))
@@ -154,7 +154,7 @@ impl<'a> Targets<'a> {
 
     /// Returns whether a package keeps its current files and database records.
     pub(crate) fn is_skipped(&self, package: &str) -> bool {
-        self.packages.get(package).is_some_and(|found| *found != Treatment::Restore)
+        self.packages.get(package).is_some_and(|found| *found != PackageTreatment::Restore)
     }
 
     pub(crate) fn is_in_plan(&self, package: &str) -> bool {
@@ -164,54 +164,62 @@ impl<'a> Targets<'a> {
     /// Returns whether a package's record in dpkg's database is restored. The record of a broken
     /// package is not, because that would hide the breakage.
     pub(crate) fn is_record_restored(&self, package: &str) -> bool {
-        self.packages.get(package) == Some(&Treatment::Restore)
+        self.packages.get(package) == Some(&PackageTreatment::Restore)
             && [self.versions.before, self.versions.now]
                 .iter()
                 .all(|at| at.get(package).is_none_or(|found| !found.is_broken))
     }
 
     /// Returns whether the first pass, which runs before dpkg, restores a path.
-    pub(crate) fn is_early(&self, path: &str) -> bool {
+    pub(crate) fn is_in_first_pass(&self, path: &str) -> bool {
         // The new versions are still installed during the first pass, and need their alternatives
         // and accounts.
         let is_configuration = scope::is_configuration(path)
             && !is_within(path, "/etc/alternatives")
-            && Format::of_path(path) != Some(Format::Accounts);
+            && RecordFormat::for_path(path) != Some(RecordFormat::Accounts);
         is_configuration || self.linked.iter().any(|directory| is_within(path, directory))
     }
 
-    pub fn decide(&self, path: &str, now: Option<&Entry>) -> Decision {
-        let History { before, start, .. } = self.history;
+    pub fn decide(&self, path: &str, now: Option<&FileEntry>) -> PathDecision {
+        let FileHistory { before, start, .. } = self.history;
         let before = before.files.get(path);
         let is_moved = self.moved.iter().any(|directory| is_within(path, directory));
-        if is_moved || (self.pass == Pass::Configuration && !self.is_early(path)) {
-            return Decision::Leave;
+        if is_moved || (self.pass == RestorePass::Configuration && !self.is_in_first_pass(path)) {
+            return PathDecision::Leave;
         }
-        if let Some((package, kind)) = database::info_file(path) {
+        if let Some((package, kind)) = database::parse_info_path(path) {
             // Keep a file list that was changed after the update, because a package installed since
             // may have taken over some of its files.
             let has_lost_files =
-                kind == "list" && self.history.is_foreign(path) && before.is_some();
+                kind == "list" && self.history.is_externally_changed(path) && before.is_some();
             let is_restored =
                 self.is_record_restored(database::without_architecture(package)) && !has_lost_files;
-            return if is_restored { Decision::Restore(before.cloned()) } else { Decision::Leave };
+            return if is_restored {
+                PathDecision::Restore(before.cloned())
+            } else {
+                PathDecision::Leave
+            };
         }
         match self.paths.get(path) {
-            Some(Treatment::Restore) => {}
-            Some(Treatment::RemoveDropIns) if scope::is_drop_in(path) => {}
-            Some(Treatment::Refused) if self.is_early(path) && is_same(now, before) => {
-                return Decision::Restore(start.files.get(path).cloned());
+            Some(PackageTreatment::Restore) => {}
+            Some(PackageTreatment::RemoveDropIns) if scope::is_drop_in(path) => {}
+            Some(PackageTreatment::RollbackFailed)
+                if self.is_in_first_pass(path) && is_same_state(now, before) =>
+            {
+                return PathDecision::Restore(start.files.get(path).cloned());
             }
-            None if !self.is_partial || path == STATUS => {}
-            _ => return Decision::Leave,
+            None if !self.is_partial || path == STATUS_PATH => {}
+            _ => return PathDecision::Leave,
         }
-        let is_regular = |entry: Option<&Entry>| {
-            entry.is_none_or(|entry| matches!(entry.kind, Kind::File { .. }))
+        let is_regular = |entry: Option<&FileEntry>| {
+            entry.is_none_or(|entry| matches!(entry.kind, FileKind::File { .. }))
         };
-        match Format::of_path(path) {
-            Some(format) if is_regular(before) && is_regular(now) => Decision::Merge(format),
-            _ if self.history.is_foreign(path) && scope::is_generated(path) => Decision::Leave,
-            _ => Decision::Restore(self.history.target(path)),
+        match RecordFormat::for_path(path) {
+            Some(format) if is_regular(before) && is_regular(now) => PathDecision::Merge(format),
+            _ if self.history.is_externally_changed(path) && scope::is_generated(path) => {
+                PathDecision::Leave
+            }
+            _ => PathDecision::Restore(self.history.target_state(path)),
         }
     }
 }

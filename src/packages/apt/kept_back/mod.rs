@@ -1,4 +1,4 @@
 //! Finds the available updates that are not in the plan, and explains why each is kept back.
 
-pub(super) mod alone;
+pub(super) mod diagnose;
 pub(super) mod reasons;

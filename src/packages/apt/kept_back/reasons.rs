@@ -2,40 +2,41 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_config::settings::Phased;
+use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::packages::{
-    choice::{Code, KeptBack, Objection, Rules},
+    choice::{KeepBackCode, KeepBackReason, KeptBack, SelectionRules},
     deb_version,
 };
 use lockkeeper_host::layout::Layout;
 
-use super::alone::{self, recommends};
+use super::diagnose::{self, unmet_recommends_reason};
 use crate::apt::{
     AptError,
-    installed::{self, Installed},
+    installed::{self, DpkgPackage},
     pinned, releases,
-    search::{Search, Sight, WHOLE, simulate},
-    simulation::{Install, Simulation},
+    search::{DIST_UPGRADE, UpgradeSearch, VersionVisibility, simulate},
+    simulation::{SimulatedInstall, Simulation},
 };
 
 /// A package's name and architecture.
-type Package = (String, String);
+type PackageKey = (String, String);
 
 /// Returns the packages that have a newer version but are not in the search's result, sorted and
 /// each with its reason. `phased` must be the setting that the search used.
-pub(crate) async fn explain(
+pub(crate) async fn explain_kept_back(
     layout: &Layout,
-    rules: &Rules,
-    search: &Search,
-    phased: Phased,
+    rules: &SelectionRules,
+    search: &UpgradeSearch,
+    phased: PhasedUpdatePolicy,
 ) -> Result<Vec<KeptBack>, AptError> {
-    let mut kept = refused(search);
-    let name = |install: &Install| (install.name.clone(), install.arch.clone());
-    let taken: BTreeSet<Package> = search.found.installs.iter().map(name).collect();
-    for install in &search.all.installs {
+    let mut kept = kept_back_by_rules(search);
+    let name = |install: &SimulatedInstall| (install.name.clone(), install.arch.clone());
+    let planned: BTreeSet<PackageKey> = search.proposal.installs.iter().map(name).collect();
+    for install in &search.unrestricted.installs {
         let package = name(install);
-        if !taken.contains(&package) && !kept.contains_key(&package) {
-            let why = Objection::new(Code::Needs, "it needs a package that is kept back");
+        if !planned.contains(&package) && !kept.contains_key(&package) {
+            let why =
+                KeepBackReason::new(KeepBackCode::Needs, "it needs a package that is kept back");
             let entry = KeptBack {
                 name: install.name.clone(),
                 arch: install.arch.clone(),
@@ -47,27 +48,28 @@ pub(crate) async fn explain(
             kept.insert(package, entry);
         }
     }
-    kept.retain(|package, _| !taken.contains(package));
-    let apts: Vec<&String> = search.all.kept.iter().chain(&search.all.deferred).collect();
-    if !apts.is_empty() {
-        kept.extend(by_apt(layout, rules, search, phased, &apts).await?);
+    kept.retain(|package, _| !planned.contains(package));
+    let kept_by_apt: Vec<&String> =
+        search.unrestricted.kept.iter().chain(&search.unrestricted.deferred).collect();
+    if !kept_by_apt.is_empty() {
+        kept.extend(kept_back_by_apt(layout, rules, search, phased, &kept_by_apt).await?);
     }
-    for pinned in pinned::find(layout).await? {
+    for pinned in pinned::find_pinned_updates(layout).await? {
         let package = (pinned.name.clone(), pinned.arch.clone());
-        if !taken.contains(&package) {
+        if !planned.contains(&package) {
             kept.entry(package).or_insert(pinned);
         }
     }
     // Another build of the installed version is not an update.
     kept.retain(|_, entry| entry.installed.as_ref() != Some(&entry.version));
     let mut kept: Vec<KeptBack> = kept.into_values().collect();
-    let hiding = !(search.refused.is_empty() && search.needed.is_empty());
-    alone::say_more(layout, &mut kept, hiding, &search.needed).await?;
+    let use_pins = !(search.refused.is_empty() && search.refused_removals.is_empty());
+    diagnose::refine_reasons(layout, &mut kept, use_pins, &search.refused_removals).await?;
     if !kept.is_empty() {
         let names = kept.iter().map(|entry| format!("{}:{}", entry.name, entry.arch));
-        let known = releases::look_up(layout, names).await?;
+        let policy = releases::query_policy(layout, names).await?;
         for entry in &mut kept {
-            let from = known.releases(&entry.name, &entry.arch, &entry.version);
+            let from = policy.releases(&entry.name, &entry.arch, &entry.version);
             entry.security = rules.is_security(from);
         }
     }
@@ -76,11 +78,11 @@ pub(crate) async fn explain(
 
 /// Returns the updates that the administrator's rules have rejected, with the newest rejected
 /// version of each package.
-fn refused(search: &Search) -> BTreeMap<Package, KeptBack> {
-    let mut kept: BTreeMap<Package, KeptBack> = BTreeMap::new();
+fn kept_back_by_rules(search: &UpgradeSearch) -> BTreeMap<PackageKey, KeptBack> {
+    let mut kept: BTreeMap<PackageKey, KeptBack> = BTreeMap::new();
     let from = |name: &str, arch: &str| {
-        let same = |p: &&Install| p.name == name && p.arch == arch;
-        search.all.installs.iter().find(same).and_then(|install| install.from.clone())
+        let same = |p: &&SimulatedInstall| p.name == name && p.arch == arch;
+        search.unrestricted.installs.iter().find(same).and_then(|install| install.from.clone())
     };
     for ((name, arch, to), why) in &search.refused {
         let package = (name.clone(), arch.clone());
@@ -101,82 +103,105 @@ fn refused(search: &Search) -> BTreeMap<Package, KeptBack> {
 }
 
 /// Explains the updates that apt itself keeps back, regardless of the administrator's rules.
-async fn by_apt(
+async fn kept_back_by_apt(
     layout: &Layout,
-    rules: &Rules,
-    search: &Search,
-    phased: Phased,
+    rules: &SelectionRules,
+    search: &UpgradeSearch,
+    phased: PhasedUpdatePolicy,
     names: &[&String],
-) -> Result<Vec<(Package, KeptBack)>, AptError> {
-    let installed = installed::query(layout).await?;
-    let held: BTreeSet<String> = installed::held(layout).await?.into_iter().collect();
-    let have: Vec<&Installed> =
-        names.iter().filter_map(|name| installed::named(&installed, name)).collect();
-    let full = |have: &Installed| format!("{}:{}", have.name, have.arch);
-    let known = releases::look_up(layout, have.iter().map(|have| full(have))).await?;
-    let deferred = |have: &Installed| search.all.deferred.iter().any(|name| have.is_called(name));
-    let unexplained = have.iter().any(|have| !held.contains(&full(have)) && !deferred(have));
-    let whole = if unexplained {
-        Some(simulate(layout, WHOLE, Phased::Ignore, Sight::Everything).await?)
+) -> Result<Vec<(PackageKey, KeptBack)>, AptError> {
+    let installed = installed::query_packages(layout).await?;
+    let held: BTreeSet<String> = installed::query_held(layout).await?.into_iter().collect();
+    let kept_packages: Vec<&DpkgPackage> =
+        names.iter().filter_map(|name| installed::find_by_apt_name(&installed, name)).collect();
+    let full = |current: &DpkgPackage| format!("{}:{}", current.name, current.arch);
+    let policy =
+        releases::query_policy(layout, kept_packages.iter().map(|current| full(current))).await?;
+    let deferred = |current: &DpkgPackage| {
+        search.unrestricted.deferred.iter().any(|name| current.matches_apt_name(name))
+    };
+    let unexplained =
+        kept_packages.iter().any(|current| !held.contains(&full(current)) && !deferred(current));
+    let dist_upgrade = if unexplained {
+        Some(
+            simulate(
+                layout,
+                DIST_UPGRADE,
+                PhasedUpdatePolicy::Ignore,
+                VersionVisibility::Everything,
+            )
+            .await?,
+        )
     } else {
         None
     };
-    let takes = |all: &Option<Simulation>, have: &Installed| {
+    let is_upgraded = |all: &Option<Simulation>, have: &DpkgPackage| {
         let mut installs = all.iter().flat_map(|all| &all.installs);
         installs.any(|p| p.name == have.name && p.arch == have.arch)
     };
     // apt before 2.7 does not list phased updates as deferred. Detect them by repeating the
     // simulation with phasing.
-    let in_phase = if have.iter().any(|have| takes(&whole, have)) {
-        Some(simulate(layout, WHOLE, phased, Sight::Everything).await?)
+    let in_phase = if kept_packages.iter().any(|current| is_upgraded(&dist_upgrade, current)) {
+        Some(simulate(layout, DIST_UPGRADE, phased, VersionVisibility::Everything).await?)
     } else {
         None
     };
     let phase = || {
         let text = "the update is phased, and has not reached this machine yet";
-        Objection::new(Code::Phased, text)
+        KeepBackReason::new(KeepBackCode::Phased, text)
     };
-    let left = |have: &Installed, why| {
-        let candidate = known.candidate(&have.name, &have.arch).unwrap_or_default().to_owned();
+    let kept_back = |current: &DpkgPackage, why| {
+        let candidate =
+            policy.candidate(&current.name, &current.arch).unwrap_or_default().to_owned();
         let kept = KeptBack {
-            name: have.name.clone(),
-            arch: have.arch.clone(),
-            installed: Some(have.version.clone()),
+            name: current.name.clone(),
+            arch: current.arch.clone(),
+            installed: Some(current.version.clone()),
             version: candidate,
             why,
             security: false,
         };
-        ((have.name.clone(), have.arch.clone()), kept)
+        ((current.name.clone(), current.arch.clone()), kept)
     };
-    let entry = |have: &Installed| {
-        let candidate = known.candidate(&have.name, &have.arch).unwrap_or_default();
-        let too_new = rules.too_new(known.releases(&have.name, &have.arch, candidate));
+    let entry = |current: &DpkgPackage| {
+        let candidate = policy.candidate(&current.name, &current.arch).unwrap_or_default();
+        let too_new =
+            rules.new_release_reason(policy.releases(&current.name, &current.arch, candidate));
         let why = if let Some(why) = too_new {
             why
-        } else if held.contains(&full(have)) {
-            Objection::new(Code::Held, "it is on hold (`apt-mark unhold` releases it)")
-        } else if deferred(have) {
+        } else if held.contains(&full(current)) {
+            KeepBackReason::new(KeepBackCode::Held, "it is on hold (`apt-mark unhold` releases it)")
+        } else if deferred(current) {
             phase()
         } else {
-            let removes = whole.as_ref().map(|whole| whole.removes.join(", ")).unwrap_or_default();
-            let goes =
-                whole.iter().flat_map(|whole| &whole.removes).any(|name| have.is_called(name));
-            if goes {
-                return left(
-                    have,
-                    Objection::new(Code::Removed, "another update would remove it"),
+            let removes = dist_upgrade
+                .as_ref()
+                .map(|dist_upgrade| dist_upgrade.removes.join(", "))
+                .unwrap_or_default();
+            let is_removed = dist_upgrade
+                .iter()
+                .flat_map(|whole| &whole.removes)
+                .any(|name| current.matches_apt_name(name));
+            if is_removed {
+                return kept_back(
+                    current,
+                    KeepBackReason::new(KeepBackCode::Removed, "another update would remove it"),
                 );
             }
-            match (takes(&whole, have), removes.is_empty()) {
+            match (is_upgraded(&dist_upgrade, current), removes.is_empty()) {
                 (true, false) => {
-                    Objection::new(Code::Removes, format!("it would remove {removes}"))
+                    KeepBackReason::new(KeepBackCode::Removes, format!("it would remove {removes}"))
                 }
-                (true, true) if takes(&in_phase, have) => recommends(&have.name),
+                (true, true) if is_upgraded(&in_phase, current) => {
+                    unmet_recommends_reason(&current.name)
+                }
                 (true, true) => phase(),
-                (false, _) => Objection::new(Code::Unmet, "its dependencies cannot be installed"),
+                (false, _) => {
+                    KeepBackReason::new(KeepBackCode::Unmet, "its dependencies cannot be installed")
+                }
             }
         };
-        left(have, why)
+        kept_back(current, why)
     };
-    Ok(have.into_iter().map(entry).collect())
+    Ok(kept_packages.into_iter().map(entry).collect())
 }

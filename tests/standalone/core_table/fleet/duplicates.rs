@@ -4,22 +4,22 @@
 use lockkeeper_core::{
     doctor,
     fleet::{
-        duplicates::{names, with_earlier_writers},
-        overview::{Fleet, Machine},
-        record::{NodeRecord, Report, Writer},
+        duplicates::{duplicate_names, with_earlier_writers},
+        overview::{Fleet, FleetMachine},
+        record::{NodeRecord, NodeReport, RecordWriter},
     },
 };
 use support::builders::{NOON, wall};
 
 /// Returns the stored node record after `writes`, a space-separated list of
 /// `NAME/INSTALLATION/BOOT/NUMBER OF ITS LAST CHECK`.
-fn stored_after(writes: &str) -> NodeRecord {
+fn record_after_writes(writes: &str) -> NodeRecord {
     let write = |previous: Option<NodeRecord>, write: &str| {
         let parts: Vec<&str> = write.split('/').collect();
-        let report = Report {
-            writer: Some(Writer { installation: parts[1].into(), boot: parts[2].into() }),
+        let report = NodeReport {
+            writer: Some(RecordWriter { installation: parts[1].into(), boot: parts[2].into() }),
             last_check: Some(wall(NOON + parts[3].parse::<i64>().unwrap())),
-            ..Report::default()
+            ..NodeReport::default()
         };
         let record = NodeRecord {
             name: parts[0].into(),
@@ -32,7 +32,7 @@ fn stored_after(writes: &str) -> NodeRecord {
 }
 
 #[test]
-fn a_duplicate_is_told_from_a_reboot_a_rename_and_a_reinstallation() {
+fn duplicate_is_distinguished_from_a_reboot_rename_or_reinstallation() {
     for (case, writes, expected) in [
         ("reboots", "a/i/1/0 a/i/2/0 a/i/3/0", ""),
         ("renames", "a/i/1/0 b/i/1/0 c/i/2/0", ""),
@@ -47,20 +47,20 @@ fn a_duplicate_is_told_from_a_reboot_a_rename_and_a_reinstallation() {
         ("two checks without the other", "a/i/1/0 b/j/2/0 b/j/2/1 b/j/2/1 b/j/2/2", "a b"),
         ("three checks without the other", "a/i/1/0 b/j/2/0 b/j/2/1 b/j/2/2 b/j/2/3", ""),
     ] {
-        assert_eq!(names(&stored_after(writes)).join(" "), expected, "{case}");
+        assert_eq!(duplicate_names(&record_after_writes(writes)).join(" "), expected, "{case}");
     }
 }
 
 #[test]
-fn nodes_and_doctor_name_the_machines_and_the_fix() {
-    let machine = Machine::heard(stored_after("web-1/i/1/0 web\x1b-2/j/2/0"));
-    let sentence = machine.sentence();
+fn node_list_and_doctor_report_the_duplicates_and_the_fix() {
+    let machine = FleetMachine::reporting(record_after_writes("web-1/i/1/0 web\x1b-2/j/2/0"));
+    let sentence = machine.status_line();
     assert!(sentence.contains("duplicate machine id") && sentence.contains("web-1"), "{sentence}");
     assert!(sentence.contains("/etc/machine-id") && !sentence.contains('\x1b'), "{sentence}");
     let mut findings = Vec::new();
     let fleet = Fleet { machines: [("id".to_owned(), machine)].into(), ..Fleet::default() };
-    doctor::duplicates::add(&mut findings, &fleet);
-    assert!(doctor::in_trouble(&findings));
+    doctor::duplicates::add_findings(&mut findings, &fleet);
+    assert!(doctor::has_trouble(&findings));
     assert_eq!(findings[0].code, "duplicate-machine-id");
     assert!(findings[0].commands[0].contains("/etc/machine-id"));
 }

@@ -1,7 +1,7 @@
 //! Tests the fleet overview: node records, duplicate machine ids, forecasts and notifications.
 
+mod builders;
 mod duplicates;
 mod forecast;
-mod made;
 mod messages;
 mod record;

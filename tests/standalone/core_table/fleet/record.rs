@@ -5,48 +5,51 @@ use lockkeeper_core::{
     cycle::{
         explain::explain,
         policy::Policy,
-        state::{Ended, LastCycle, Phase, State},
-        verdict::{Verdict, Word},
+        state::{CycleOutcome, LastCycle, Phase, State},
+        verdict::{Verdict, VerdictCode},
     },
     fleet::{
-        attention::{DAY, Kind, troubles},
-        describe::{Source, describe},
+        attention::{DAY, TroubleKind, find_troubles},
+        describe::{RecordInputs, build_node_record},
         metrics,
-        overview::{Fleet, Machine},
-        record::{NodeRecord, Pace, Relayed, Versions},
+        overview::{Fleet, FleetMachine},
+        record::{NodeRecord, NodeTimings, RelayedRecord, SoftwareVersions},
         timeline::Timeline,
     },
 };
-use support::builders::{NOON, job, nightly, now, policy, quiet, running, staged, wall};
+use support::builders::{
+    NOON, idle_state, job, nightly_schedule, now, policy, staged_state, wall, with_running_effect,
+};
 
-use super::made::{add, holder, web};
+use super::builders::{add_machine, holder, web_group};
 
-fn record(state: &State, timeline: &mut Timeline, secs: i64) -> NodeRecord {
-    let (policy, at) = (&Policy { schedule: nightly(), ..policy("a") }, now(NOON + secs, 0));
-    *timeline = timeline.after(state, policy, at.wall);
+fn record_at(state: &State, timeline: &mut Timeline, secs: i64) -> NodeRecord {
+    let (policy, at) =
+        (&Policy { schedule: nightly_schedule(), ..policy("a") }, now(NOON + secs, 0));
+    *timeline = timeline.updated(state, policy, at.wall);
     let explanation = &explain(state, policy, at);
-    describe(
-        &Source {
+    build_node_record(
+        &RecordInputs {
             state,
             policy,
             explanation,
             timeline,
             kept_back: &[],
             groups: &[],
-            versions: &Versions::default(),
-            pace: Pace::default(),
+            versions: &SoftwareVersions::default(),
+            pace: NodeTimings::default(),
         },
         at,
     )
 }
 
 #[test]
-fn a_record_stays_the_same_while_its_machine_waits_and_then_says_how_long_it_took() {
-    let (mut state, timeline) = (staged(now(NOON, 0)), &mut Timeline::default());
+fn node_record_is_stable_while_waiting_and_then_reports_the_cycle_duration() {
+    let (mut state, timeline) = (staged_state(now(NOON, 0)), &mut Timeline::default());
     state.staged.as_mut().unwrap().plan.packages[0].origin = "Debian-Security:12".into();
-    let first = record(&state, timeline, 0);
-    assert_eq!(first, record(&state, timeline, 3600));
-    let text = metrics::of_machine(&first);
+    let first = record_at(&state, timeline, 0);
+    assert_eq!(first, record_at(&state, timeline, 3600));
+    let text = metrics::render_machine_metrics(&first);
     for line in [
         "verdict{code=\"window-closed\"} 1",
         "staged_security_packages 1",
@@ -55,65 +58,79 @@ fn a_record_stays_the_same_while_its_machine_waits_and_then_says_how_long_it_too
     ] {
         assert!(text.contains(&format!("\nlockkeeper_{line}\n")), "{line}: {text}");
     }
-    assert!(!first.report.unwrap().wanted.unwrap().blocked, "a closed window must not count as a blocker");
+    assert!(
+        !first.report.unwrap().pending_work.unwrap().blocked,
+        "a closed window must not count as a blocker"
+    );
 
     let job = job(state.staged.as_ref().map(|staged| staged.plan.id.clone()));
-    record(&running(state, Phase::Draining { job }), timeline, 4000);
+    record_at(&with_running_effect(state, Phase::Draining { job }), timeline, 4000);
     let last = LastCycle {
-        ended: Ended::Done,
+        ended: CycleOutcome::Done,
         at: wall(NOON + 4300),
         plan: None,
         accepted: None,
         rehearsal: false,
     };
-    let done =
-        record(&State { last: Some(last), ..quiet(now(NOON, 0)) }, timeline, 4300).report.unwrap();
-    assert_eq!((done.pace.took, done.wanted), (Some(300), None));
-    assert!(done.last_cycle.unwrap().what.starts_with("package-0"));
+    let done = record_at(&State { last: Some(last), ..idle_state(now(NOON, 0)) }, timeline, 4300)
+        .report
+        .unwrap();
+    assert_eq!((done.timings.median_cycle_secs, done.pending_work), (Some(300), None));
+    assert!(done.last_cycle.unwrap().subject.starts_with("package-0"));
 }
 
 #[test]
-fn old_and_silent_agents_never_count_as_up_to_date() {
+fn old_and_unreporting_agents_never_count_as_up_to_date() {
     let old = r#"{"name":"a","phase":"steady","text":"nothing to install","service":"in-service"}"#;
-    let machine: Machine = serde_json::from_str(old).unwrap();
-    assert_eq!((machine.verdict(), machine.sentence().as_str()), ("unknown", "nothing to install"));
+    let machine: FleetMachine = serde_json::from_str(old).unwrap();
+    assert_eq!(
+        (machine.verdict(), machine.status_line().as_str()),
+        ("unknown", "nothing to install")
+    );
     assert_eq!(serde_json::to_string(&machine).unwrap(), old);
 
     let mut fleet = Fleet::default();
-    add(&mut fleet, "a", |report| report.pace.check = 3000);
-    let relayed =
-        Relayed { node: "a".into(), heard: wall(NOON), record: fleet.machines["a"].record.clone() };
-    assert_eq!(Machine::relayed(&relayed, wall(NOON + 6000)).verdict(), "up-to-date");
-    assert_eq!(Machine::relayed(&relayed, wall(NOON + 6100)).verdict(), "not-heard");
+    add_machine(&mut fleet, "a", |report| report.timings.check = 3000);
+    let relayed = RelayedRecord {
+        node: "a".into(),
+        received_at: wall(NOON),
+        record: fleet.machines["a"].record.clone(),
+    };
+    assert_eq!(FleetMachine::from_relayed(&relayed, wall(NOON + 6000)).verdict(), "up-to-date");
+    assert_eq!(FleetMachine::from_relayed(&relayed, wall(NOON + 6100)).verdict(), "not-heard");
 }
 
 #[test]
-fn only_what_needs_a_person_is_trouble() {
+fn only_conditions_that_need_an_admin_count_as_trouble() {
     let (fleet, long_ago) = (&mut Fleet::default(), Some(wall(NOON - 90_000)));
-    add(fleet, "stale", |r| r.last_check = long_ago);
-    add(fleet, "never", |r| (r.last_check, r.known_since) = (None, long_ago));
-    add(fleet, "new", |r| (r.last_check, r.known_since) = (None, Some(wall(NOON))));
-    add(fleet, "weekly", |r| (r.last_check, r.pace.check) = (long_ago, 7 * 86_400));
-    add(fleet, "source", |r| r.source_broken_since = long_ago);
-    add(fleet, "outage", |r| r.source_broken_since = Some(wall(NOON - 60)));
-    add(fleet, "held", |r| r.also.push(Verdict::new(Word::SecurityWaits, "openssl is held")));
-    add(fleet, "full", |r| r.verdict = "no-room".into());
+    add_machine(fleet, "stale", |r| r.last_check = long_ago);
+    add_machine(fleet, "never", |r| (r.last_check, r.known_since) = (None, long_ago));
+    add_machine(fleet, "new", |r| (r.last_check, r.known_since) = (None, Some(wall(NOON))));
+    add_machine(fleet, "weekly", |r| (r.last_check, r.timings.check) = (long_ago, 7 * 86_400));
+    add_machine(fleet, "source", |r| r.source_broken_since = long_ago);
+    add_machine(fleet, "outage", |r| r.source_broken_since = Some(wall(NOON - 60)));
+    add_machine(fleet, "held", |r| {
+        r.other_verdicts.push(Verdict::new(VerdictCode::SecurityWaits, "openssl is held"))
+    });
+    add_machine(fleet, "full", |r| r.verdict = "no-room".into());
     for name in ["silent", "rebooting"] {
-        add(fleet, name, |_| ());
+        add_machine(fleet, name, |_| ());
         fleet.machines.get_mut(name).unwrap().silent_secs = Some(60);
     }
-    web(fleet).slots.holders.push(holder("rebooting", false));
-    let found: Vec<_> =
-        troubles(fleet, wall(NOON), Some(DAY)).iter().map(|one| (one.kind, one.name)).collect();
+    web_group(fleet).slots.holders.push(holder("rebooting", false));
+    let found: Vec<_> = find_troubles(fleet, wall(NOON), Some(DAY))
+        .iter()
+        .map(|trouble| (trouble.kind, trouble.name))
+        .collect();
     assert_eq!(
         found,
         [
-            (Kind::Unchecked, "never"),
-            (Kind::Unchecked, "source"),
-            (Kind::Unchecked, "stale"),
-            (Kind::Security, "held"),
-            (Kind::Stuck, "full"),
-            (Kind::NotHeard, "silent")
+            (TroubleKind::Unchecked, "never"),
+            (TroubleKind::Unchecked, "source"),
+            (TroubleKind::Unchecked, "stale"),
+            (TroubleKind::SecurityKeptBack, "held"),
+            (TroubleKind::Stuck, "full"),
+            (TroubleKind::NotReporting, "silent")
         ]
     );
 }

@@ -20,42 +20,49 @@ const DEBIAN_12: &str = "Debian bookworm 12.4 500, Debian bookworm-security 12 5
 const DEBIAN_13: &str = "Debian trixie 13.0 500, Debian trixie-security 13 500";
 
 /// Version counts of a stable system that has not been updated for a long time.
-const NEGLECTED: Ages = Ages { current: 300, older: 150, outdated: 40 };
+const NEGLECTED: VersionCounts = VersionCounts { current: 300, older: 150, outdated: 40 };
 /// Version counts after the first step of a release upgrade.
-const HALF: Ages = Ages { current: 220, older: 230, outdated: 180 };
-const WHOLE: Ages = Ages { current: 450, older: 0, outdated: 0 };
+const HALF_UPGRADED: VersionCounts = VersionCounts { current: 220, older: 230, outdated: 180 };
+const FULLY_UPGRADED: VersionCounts = VersionCounts { current: 450, older: 0, outdated: 0 };
 
 /// Parses comma-separated archives of the form `ORIGIN CODENAME VERSION PRIORITY`. `-` stands for
 /// an empty field.
-fn sources(text: &str) -> Vec<Source> {
+fn sources(text: &str) -> Vec<ConfiguredArchive> {
     let source = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [origin, codename, version, priority] = words[..] else { panic!("{line}") };
         let word = |word: &str| if word == "-" { String::new() } else { word.to_owned() };
-        let release = Release {
+        let release = ArchiveRelease {
             origin: origin.replace('_', " "),
             codename: word(codename),
             suite: "stable".to_owned(),
-            ..Release::default()
+            ..ArchiveRelease::default()
         };
-        Source { release, version: word(version), priority: priority.parse().unwrap() }
+        ConfiguredArchive { release, version: word(version), priority: priority.parse().unwrap() }
     };
     text.split(", ").filter(|line| !line.is_empty()).map(source).collect()
 }
 
-fn look(before: Option<Memory>, os_release: &str, archives: &str, ages: Ages) -> Memory {
-    let look = Look::new(before, &Distribution::parse(os_release), &sources(archives));
-    let ages = if look.in_question().is_some() { ages } else { Ages::default() };
-    look.judge(ages, false)
+fn detect_upgrade(
+    before: Option<ReleaseState>,
+    os_release: &str,
+    archives: &str,
+    counts: VersionCounts,
+) -> ReleaseState {
+    let comparison =
+        ReleaseComparison::new(before, &Distribution::parse(os_release), &sources(archives));
+    let counts =
+        if comparison.possible_targets().is_some() { counts } else { VersionCounts::default() };
+    comparison.into_state(counts, false)
 }
 
-fn to(memory: &Memory) -> String {
+fn upgrade_targets(memory: &ReleaseState) -> String {
     let to = memory.upgrade().map(|upgrade| upgrade.to.iter().cloned().collect::<Vec<_>>());
     to.unwrap_or_default().join(" ")
 }
 
 #[test]
-fn another_release_in_place_of_the_known_one_is_an_upgrade_and_ordinary_things_are_none() {
+fn a_new_release_is_an_upgrade_but_ordinary_source_changes_are_not() {
     let both = format!("{DEBIAN_12}, {DEBIAN_13}");
     let pinned = format!("{DEBIAN_12}, Debian trixie 13.0 100");
     let preferred = "Debian bookworm 12.4 990, Debian trixie 13.0 500";
@@ -90,89 +97,122 @@ fn another_release_in_place_of_the_known_one_is_an_upgrade_and_ordinary_things_a
         ("Ubuntu", (JAMMY, &jammy), (JAMMY, &jammy), ""),
         ("the next Ubuntu", (JAMMY, &jammy), (NOBLE, &noble), "noble"),
         ("a derivative", (MINT, mint), (MINT, mint), ""),
-        ("a derivative's base is upgraded", (MINT, mint), (MINT, "Ubuntu plucky 25.04 500"), "plucky"),
-        ("new base, same own archive", (MINT, mint), (MINT, &mint.replace("noble", "plucky")), "plucky"),
+        (
+            "a derivative's base is upgraded",
+            (MINT, mint),
+            (MINT, "Ubuntu plucky 25.04 500"),
+            "plucky",
+        ),
+        (
+            "new base, same own archive",
+            (MINT, mint),
+            (MINT, &mint.replace("noble", "plucky")),
+            "plucky",
+        ),
         ("a derivative with unknown base", (DERIVED, DEBIAN_12), (DERIVED, DEBIAN_12), ""),
         ("the unknown base is upgraded", (DERIVED, DEBIAN_12), (DERIVED, DEBIAN_13), "trixie"),
     ] {
-        let before = look(None, os, archives, NEGLECTED);
-        assert_eq!(to(&before), "", "{name}: at first");
-        let now = look(Some(before.clone()), new_os, new_archives, HALF);
-        assert_eq!(to(&now), expected, "{name}");
-        let later = look(Some(now), new_os, new_archives, HALF);
-        assert_eq!(to(&later), expected, "{name}: later");
-        let back = look(Some(later), os, archives, HALF);
-        assert_eq!((to(&back), back.codename), (String::new(), before.codename), "{name}: back");
+        let before = detect_upgrade(None, os, archives, NEGLECTED);
+        assert_eq!(upgrade_targets(&before), "", "{name}: at first");
+        let now = detect_upgrade(Some(before.clone()), new_os, new_archives, HALF_UPGRADED);
+        assert_eq!(upgrade_targets(&now), expected, "{name}");
+        let later = detect_upgrade(Some(now), new_os, new_archives, HALF_UPGRADED);
+        assert_eq!(upgrade_targets(&later), expected, "{name}: later");
+        let back = detect_upgrade(Some(later), os, archives, HALF_UPGRADED);
+        assert_eq!(
+            (upgrade_targets(&back), back.codename),
+            (String::new(), before.codename),
+            "{name}: back"
+        );
     }
 }
 
 #[test]
-fn who_comes_in_the_middle_sees_it_by_the_packages() {
+fn without_stored_state_an_upgrade_is_detected_from_package_versions() {
     let both = format!("{DEBIAN_13}, Debian bookworm 12.4 500");
-    let few = Ages { current: 2, older: 9, outdated: 9 };
+    let few = VersionCounts { current: 2, older: 9, outdated: 9 };
     for (os, archives, ages, expected) in [
         (BOOKWORM, DEBIAN_12, NEGLECTED, ""),
         (BOOKWORM, DEBIAN_13, NEGLECTED, "trixie"),
-        (TRIXIE, DEBIAN_13, HALF, "trixie"),
+        (TRIXIE, DEBIAN_13, HALF_UPGRADED, "trixie"),
         (TRIXIE, DEBIAN_13, few, ""),
-        (TRIXIE, DEBIAN_13, WHOLE, ""),
-        (TRIXIE, &both, WHOLE, ""),
+        (TRIXIE, DEBIAN_13, FULLY_UPGRADED, ""),
+        (TRIXIE, &both, FULLY_UPGRADED, ""),
         (TRIXIE, DEBIAN_12, NEGLECTED, "bookworm"),
-        (FORKY, "Debian sid - 500", HALF, ""),
-        ("ID=debian\n", DEBIAN_12, HALF, ""),
+        (FORKY, "Debian sid - 500", HALF_UPGRADED, ""),
+        ("ID=debian\n", DEBIAN_12, HALF_UPGRADED, ""),
     ] {
-        let mut memory = look(None, os, archives, ages);
+        let mut memory = detect_upgrade(None, os, archives, ages);
         for _ in 0..2 {
-            assert_eq!(to(&memory), expected, "{os} {archives} {ages:?}");
-            memory = look(Some(memory), os, archives, ages);
+            assert_eq!(upgrade_targets(&memory), expected, "{os} {archives} {ages:?}");
+            memory = detect_upgrade(Some(memory), os, archives, ages);
         }
-        assert_eq!(to(&look(Some(memory), os, archives, WHOLE)), "", "{os} {archives}: done");
+        assert_eq!(
+            upgrade_targets(&detect_upgrade(Some(memory), os, archives, FULLY_UPGRADED)),
+            "",
+            "{os} {archives}: done"
+        );
     }
 }
 
 #[test]
-fn an_upgrade_is_over_when_nothing_is_left_of_it_or_somebody_says_so() {
+fn an_upgrade_ends_when_all_packages_are_upgraded_or_it_is_confirmed() {
     let at = Timestamp::UNIX_EPOCH;
     let parse = Distribution::parse;
-    let stable = look(None, BOOKWORM, DEBIAN_12, NEGLECTED);
-    let mut begun = look(Some(stable.clone()), BOOKWORM, DEBIAN_13, HALF);
+    let stable = detect_upgrade(None, BOOKWORM, DEBIAN_12, NEGLECTED);
+    let mut begun = detect_upgrade(Some(stable.clone()), BOOKWORM, DEBIAN_13, HALF_UPGRADED);
     let refused = begun.confirm("trixie", "anna", at, &parse(BOOKWORM)).unwrap_err().to_string();
     assert!(refused.starts_with("this machine still runs bookworm"), "{refused}");
-    let text = begun.upgrade().unwrap().objection().text;
+    let text = begun.upgrade().unwrap().keep_back_reason().text;
     assert!(text.starts_with("the sources name trixie and no longer bookworm"), "{text}");
 
-    let mut half = look(Some(begun), TRIXIE, DEBIAN_13, HALF);
-    let text = half.upgrade().unwrap().objection().text;
+    let mut half = detect_upgrade(Some(begun), TRIXIE, DEBIAN_13, HALF_UPGRADED);
+    let text = half.upgrade().unwrap().keep_back_reason().text;
     assert!(text.contains("an upgrade from bookworm to trixie"), "{text}");
     assert!(text.ends_with("(`rebootctl allow trixie`)"), "{text}");
-    let unfinished = Look::new(Some(half.clone()), &parse(TRIXIE), &sources(DEBIAN_13));
-    assert_eq!(to(&unfinished.judge(WHOLE, true)), "trixie", "dpkg has something left to do");
-    let unknown = Look::new(Some(half.clone()), &parse(TRIXIE), &sources(DEBIAN_13));
-    assert_eq!(to(&unknown.judge(Ages::default(), false)), "trixie", "nothing is known");
-    let whole = look(Some(half.clone()), TRIXIE, DEBIAN_13, WHOLE);
-    assert_eq!((to(&whole), whole.releases()), (String::new(), &["trixie".to_owned()].into()));
+    let unfinished =
+        ReleaseComparison::new(Some(half.clone()), &parse(TRIXIE), &sources(DEBIAN_13));
+    assert_eq!(
+        upgrade_targets(&unfinished.into_state(FULLY_UPGRADED, true)),
+        "trixie",
+        "dpkg has something left to do"
+    );
+    let unknown = ReleaseComparison::new(Some(half.clone()), &parse(TRIXIE), &sources(DEBIAN_13));
+    assert_eq!(
+        upgrade_targets(&unknown.into_state(VersionCounts::default(), false)),
+        "trixie",
+        "nothing is known"
+    );
+    let complete = detect_upgrade(Some(half.clone()), TRIXIE, DEBIAN_13, FULLY_UPGRADED);
+    assert_eq!(
+        (upgrade_targets(&complete), complete.releases()),
+        (String::new(), &["trixie".to_owned()].into())
+    );
 
     assert!(half.confirm("forky", "anna", at, &parse(TRIXIE)).is_err());
     assert_eq!(half.confirm("trixie", "anna", at, &parse(TRIXIE)), Ok(true));
     assert_eq!(half.confirm("trixie", "berta", at, &parse(TRIXIE)), Ok(false));
-    let after = look(Some(half), TRIXIE, DEBIAN_13, HALF);
-    assert_eq!(to(&after), "");
-    assert_eq!(after.confirmed.map(|said| said.by), Some("anna".to_owned()));
+    let after = detect_upgrade(Some(half), TRIXIE, DEBIAN_13, HALF_UPGRADED);
+    assert_eq!(upgrade_targets(&after), "");
+    assert_eq!(after.confirmed.map(|confirmation| confirmation.by), Some("anna".to_owned()));
     // A derivative's upgrade is confirmed by the base release's codename, although os-release has a
     // different one.
-    let derived = look(None, DERIVED, DEBIAN_12, NEGLECTED);
-    let mut derived = look(Some(derived), DERIVED, DEBIAN_13, HALF);
+    let derived = detect_upgrade(None, DERIVED, DEBIAN_12, NEGLECTED);
+    let mut derived = detect_upgrade(Some(derived), DERIVED, DEBIAN_13, HALF_UPGRADED);
     let upgrade = derived.upgrade().unwrap();
-    assert_eq!((upgrade.from.as_str(), upgrade.home.as_str()), ("bookworm", "seven"));
+    assert_eq!((upgrade.from.as_str(), upgrade.original_codename.as_str()), ("bookworm", "seven"));
     assert_eq!(derived.confirm("trixie", "anna", at, &parse(DERIVED)), Ok(true));
     // State that an earlier version of lockkeeper wrote is still readable.
     let old = r#"{"schema": 1, "codename": "bookworm", "releases": ["bookworm"]}"#;
-    let old: Memory = serde_json::from_str(old).unwrap();
-    assert_eq!(to(&look(Some(old), BOOKWORM, DEBIAN_13, HALF)), "trixie");
+    let old: ReleaseState = serde_json::from_str(old).unwrap();
+    assert_eq!(
+        upgrade_targets(&detect_upgrade(Some(old), BOOKWORM, DEBIAN_13, HALF_UPGRADED)),
+        "trixie"
+    );
 }
 
 #[test]
-fn the_program_is_told_from_its_package() {
+fn upstream_version_ignores_epoch_and_packaging_suffixes() {
     for (version, expected) in [
         ("1:9.18.28+dfsg-1~deb12u2", "9.18.28"),
         ("12.4+deb12u9", "12.4"),
@@ -180,10 +220,10 @@ fn the_program_is_told_from_its_package() {
         ("1.21.1ubuntu2.3", "1.21.1"),
         ("252.38-1~deb12u1", "252.38"),
     ] {
-        assert_eq!(program(version), expected);
+        assert_eq!(upstream_version(version), expected);
     }
-    let mut ages = Ages::default();
+    let mut ages = VersionCounts::default();
     ages.add_older("2.36-9+deb12u1", "2.36-9+deb12u9");
     ages.add_older("2.36-9", "2.41-12");
-    assert_eq!(ages, Ages { current: 0, older: 2, outdated: 1 });
+    assert_eq!(ages, VersionCounts { current: 0, older: 2, outdated: 1 });
 }

@@ -1,0 +1,143 @@
+//! Scans the fleet for machines that have stopped reporting, and releases their lock slots or
+//! forgets them as configured. All agents take turns at this scan.
+
+use std::collections::BTreeMap;
+
+use lockkeeper_api::executor::ExecutorProxy;
+use lockkeeper_core::{
+    error::chain,
+    fleet::missing::{
+        MissingMachineAction, MissingMachinePolicy, Silence, decide_missing_machine_action,
+    },
+    lock::semaphore::{GroupViews, Holder},
+};
+use lockkeeper_lock::{NodeRecord, SlotStore, StoreError};
+use tokio::{
+    sync::{OnceCell, watch},
+    time::timeout,
+};
+use tracing::{debug, info, warn};
+use zbus::Connection;
+
+use super::snapshot::AgentSnapshot;
+
+/// Scans periodically for machines without a heartbeat, until the agent exits.
+pub(super) async fn scan_periodically(
+    bus: Connection,
+    mut snapshots: watch::Receiver<AgentSnapshot>,
+) {
+    loop {
+        let rules = snapshots.borrow().fleet;
+        let changed = async { snapshots.wait_for(|now| now.fleet != rules).await.map(drop) };
+        match timeout(rules.scan_interval(), changed).await {
+            Ok(Ok(())) => continue,
+            Ok(Err(_)) => return,
+            Err(_) => {}
+        }
+        let (store, name) = {
+            let snapshot = snapshots.borrow();
+            (snapshot.store.clone(), snapshot.name.clone())
+        };
+        let records = OnceCell::new();
+        let scan = MissingMachineScan { bus: &bus, store: &store, records, rules, own_name: &name };
+        if let Err(error) = scan.run().await {
+            debug!("cannot scan for missing machines: {}", chain(&error));
+        }
+    }
+}
+
+struct MissingMachineScan<'a> {
+    bus: &'a Connection,
+    store: &'a SlotStore,
+    /// The records of all nodes in the fleet, loaded on first use.
+    records: OnceCell<BTreeMap<String, NodeRecord>>,
+    rules: MissingMachinePolicy,
+    /// This machine's host name, recorded as the author of changes to the lock.
+    own_name: &'a str,
+}
+
+impl MissingMachineScan<'_> {
+    async fn run(&self) -> Result<(), StoreError> {
+        let Some(missed) = self.store.scan_missing_nodes(self.rules.scan_interval()).await? else {
+            return Ok(());
+        };
+        if missed.machines().is_empty() {
+            return Ok(());
+        }
+        let views = self.store.view(&self.store.groups().await?).await?;
+        for (node, silence) in missed.machines() {
+            let held = held_slots(&views, node);
+            let holders: Vec<&Holder> = held.iter().map(|(_, holder)| *holder).collect();
+            let groups: Vec<String> = held.iter().map(|(group, _)| (*group).clone()).collect();
+            match decide_missing_machine_action(&self.rules, silence.secs, &holders) {
+                MissingMachineAction::Keep => {}
+                MissingMachineAction::Forget => {
+                    if self.store.forget_missing_node(node, silence).await? {
+                        info!(
+                            "{node} has not reported for {} s: removed it from the fleet",
+                            silence.secs
+                        );
+                    }
+                }
+                MissingMachineAction::ReleaseSlots => {
+                    let why =
+                        format!("has not reported for {} s (fleet.free_slots_after)", silence.secs);
+                    self.release_slots(node, silence, &groups, &why).await?;
+                }
+                MissingMachineAction::CheckIfGone => {
+                    let Some(why) = self.confirm_gone(node, &holders).await? else { continue };
+                    if self.release_slots(node, silence, &groups, &why).await? {
+                        self.store.forget_missing_node_now(node, silence).await?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn release_slots(
+        &self,
+        node: &str,
+        silence: &Silence,
+        groups: &[String],
+        why: &str,
+    ) -> Result<bool, StoreError> {
+        let freed =
+            self.store.free_missing_node_slots(groups, node, silence, (self.own_name, why)).await?;
+        if freed {
+            warn!("released the slot of {node} in {}: {why}", groups.join(", "));
+        }
+        Ok(freed)
+    }
+
+    /// Asks the executor's `gone.d` programs whether a machine is permanently gone. Returns their
+    /// explanation if it is, and `None` if that is not known.
+    async fn confirm_gone(
+        &self,
+        node: &str,
+        held: &[&Holder],
+    ) -> Result<Option<String>, StoreError> {
+        let records = self.records.get_or_try_init(|| self.store.node_records()).await?;
+        let Some(NodeRecord { instance: Some(instance), .. }) = records.get(node) else {
+            return Ok(None);
+        };
+        let name = held.first().map_or("", |holder| &holder.name);
+        let response = async {
+            let executor = ExecutorProxy::new(self.bus).await?;
+            executor.gone(node, name, instance).await
+        };
+        let response = response.await.map_err(|error| chain(&error));
+        let known =
+            response.and_then(|response| response.parse().map_err(|error| error.to_string()));
+        Ok(known.unwrap_or_else(|why| {
+            warn!("cannot determine whether {name} ({node}) is permanently gone: {why}");
+            None
+        }))
+    }
+}
+
+/// Returns the lock slots that `node` holds, each with the name of its group.
+fn held_slots<'a>(views: &'a GroupViews, node: &str) -> Vec<(&'a String, &'a Holder)> {
+    let held = views.iter().map(|(group, view)| Some((group, view.slots.holder(node)?)));
+    held.flatten().collect()
+}

@@ -1,0 +1,47 @@
+//! Runs the notification sender in a background task, and restarts it when the notification
+//! settings or the lock store change.
+
+use std::{path::PathBuf, sync::Arc};
+
+use lockkeeper_core::fleet::overview::{Fleet, FleetMachine};
+use lockkeeper_lock::SlotStore;
+use lockkeeper_notify::{DeliveryClient, NotificationSender};
+use tokio::sync::watch;
+
+use super::snapshot::AgentSnapshot;
+
+/// File name of the notification outbox in the state directory.
+pub(super) const OUTBOX_FILE: &str = "outbox.json";
+
+pub(super) fn delivery_client(snapshot: &AgentSnapshot) -> DeliveryClient {
+    DeliveryClient { notify: snapshot.notify.clone(), mail_socket: "/run/lockkeeper-mail.socket" }
+}
+
+/// Sends notifications until the agent exits.
+pub(super) async fn run_sender(file: PathBuf, mut snapshots: watch::Receiver<AgentSnapshot>) {
+    let newest = snapshots.clone();
+    let local_fleet = || {
+        let snapshot = newest.borrow();
+        Fleet {
+            machines: [(snapshot.node.clone(), FleetMachine::reporting(snapshot.record.clone()))]
+                .into(),
+            ..Fleet::default()
+        }
+    };
+    loop {
+        let initial = snapshots.borrow().clone();
+        let sender = NotificationSender {
+            store: SlotStore::clone(&initial.store),
+            delivery: delivery_client(&initial),
+            outbox_file: file.clone(),
+            name: initial.name.clone(),
+        };
+        let needs_restart = |now: &AgentSnapshot| {
+            now.notify != initial.notify || !Arc::ptr_eq(&now.store, &initial.store)
+        };
+        tokio::select! {
+            never = Box::pin(sender.run(local_fleet)) => match never {},
+            ended = async { snapshots.wait_for(needs_restart).await.is_err() } => if ended { return },
+        }
+    }
+}

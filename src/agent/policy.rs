@@ -1,0 +1,23 @@
+//! Converts the configuration into the `Policy` that the state machine uses.
+
+use lockkeeper_config::settings::{ApplyMode, OnFailure, Settings, Strategy};
+use lockkeeper_core::cycle::policy::Policy;
+
+/// Extracts the settings that the state machine's decisions depend on.
+pub fn from_settings(settings: &Settings, node: &str, name: &str) -> Policy {
+    Policy {
+        may_act: settings.strategy != Strategy::Off,
+        schedule: settings.schedule.clone(),
+        first_check_delay: settings.check.first,
+        check_interval: settings.check.interval,
+        check_spread: settings.check.spread,
+        reboot_timeout: settings.reboot.timeout,
+        verify_settle: settings.verify.settle,
+        verify_timeout: settings.verify.timeout,
+        selection_rules_id: settings.selection_rules_id(),
+        at_boot: settings.packages.apply == ApplyMode::Offline,
+        roll_back: settings.packages.on_failure == OnFailure::RollBack,
+        node: node.to_owned(),
+        name: name.to_owned(),
+    }
+}

@@ -1,0 +1,368 @@
+//! The effects that take the node out of service and back: checking for blockers, draining,
+//! rebooting and undraining.
+
+use std::{path::Path, time::Duration};
+
+use lockkeeper_api::{
+    error::is_unknown_method,
+    executor::{ExecutorProxy, RebootReport},
+};
+use lockkeeper_config::settings::{BatteryPolicy, BlockerSettings, LoggedInUsersPolicy, Settings};
+use lockkeeper_core::{
+    cycle::{
+        blocker::{self, Blocker, BlockerKind},
+        event::EffectOutcome,
+        gate,
+        hook::HookPoint,
+        state::{Job, JobPurpose},
+    },
+    error::chain,
+    lock::quorum::LeadershipHandover,
+    packages::plan::PlanId,
+    packages::unfinished::BrokenPackages,
+    workloads::health::{Evidence, StartingWorkload},
+};
+use lockkeeper_host::{clock, command::FETCH_UNITS, node, power};
+use lockkeeper_lock::SlotStore;
+use lockkeeper_systemd::Systemd;
+use tracing::{info, warn};
+
+use super::{
+    container_images,
+    context::{
+        APPLY_AT_BOOT_TIMEOUT, EffectContext, EffectResult, ensure_record_published,
+        ensure_slot_held,
+    },
+    error::EffectError,
+};
+use crate::{
+    alerts,
+    executor_calls::{CallError, QUICK_CALL_TIMEOUT, call_with_timeout, parse_response},
+    rollback,
+};
+
+/// How long before the disruption logged-in users get their last warning.
+const FINAL_WARNING_PERIOD: Duration = Duration::from_secs(10);
+
+/// Whether cycles are restricted to certain times, in which case the clock must be synchronised.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum CycleTiming {
+    /// Maintenance windows or freezes are configured.
+    Scheduled,
+    AnyTime,
+}
+
+impl CycleTiming {
+    pub(super) fn from_settings(Settings { schedule, .. }: &Settings) -> Self {
+        if schedule.windows.is_empty() && schedule.freezes.is_empty() {
+            Self::AnyTime
+        } else {
+            Self::Scheduled
+        }
+    }
+}
+
+/// Whether an administrator or the update cycle requested a reboot.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum RebootCause {
+    /// An administrator requested the reboot.
+    Admin,
+    /// The update cycle needs the reboot.
+    Cycle,
+}
+
+/// Checks for blockers before the node queues for a slot.
+pub(super) async fn probe(
+    context: EffectContext,
+    config: BlockerSettings,
+    job: Option<Job>,
+    broken: BrokenPackages,
+    timing: CycleTiming,
+) -> EffectResult {
+    if job.as_ref().is_some_and(|job| !job.immediate) {
+        container_images::wait_for_pull(&context).await;
+    }
+    find_blockers(&context, &config, job.as_ref(), broken, timing).await
+}
+
+/// Checks for blockers again once the slot is held. Downloads are cancelled only if nothing else
+/// blocks the cycle.
+pub(super) async fn preflight(
+    context: EffectContext,
+    config: BlockerSettings,
+    job: Option<Job>,
+    broken: BrokenPackages,
+    timing: CycleTiming,
+) -> EffectResult {
+    let mut outcome = find_blockers(&context, &config, job.as_ref(), broken, timing).await?;
+    if let (EffectOutcome::Probed { inhibitors, quorum, blockers }, Some(job)) =
+        (&mut outcome, &job)
+        && gate::check_inhibitors_and_quorum(inhibitors, quorum).is_ok()
+        && blocker::check_blockers(job, blockers).is_ok()
+    {
+        blockers.push(Blocker::new(BlockerKind::Work, cancel_downloads(&context).await?));
+        // Check the plan again: a download that has just finished may have replaced it.
+        blockers.push(check_executor_refusal(&context, job).await);
+    }
+    Ok(outcome)
+}
+
+/// Cancels the executor's downloads. Returns *yes* if a download is still running.
+async fn cancel_downloads(context: &EffectContext) -> Result<Evidence, EffectError> {
+    let executor = context.executor().await?;
+    match tokio::time::timeout(QUICK_CALL_TIMEOUT, executor.cancel_downloads()).await {
+        Ok(Ok(())) => Ok(Evidence::No),
+        // An executor from before an upgrade cannot cancel, so the cycle waits.
+        Ok(Err(error)) if is_unknown_method(&error) => {
+            Ok(Systemd::new(context.bus.clone()).check_busy_units(&[FETCH_UNITS.to_owned()]).await)
+        }
+        Ok(Err(error)) => Err(EffectError::DownloadsNotCancelled(CallError::Reply(error))),
+        Err(_) => {
+            let reason = "staging was cancelled, and has not stopped yet".to_owned();
+            Ok(Evidence::Yes { reasons: vec![reason] })
+        }
+    }
+}
+
+/// Collects everything that forbids disrupting the node now, and runs the pre-lock hooks.
+async fn find_blockers(
+    context: &EffectContext,
+    config: &BlockerSettings,
+    job: Option<&Job>,
+    broken: BrokenPackages,
+    timing: CycleTiming,
+) -> EffectResult {
+    let systemd = Systemd::new(context.bus.clone());
+    let inhibitors = systemd.check_inhibitors().await;
+    let mut blockers = check_configured_blockers(&systemd, config).await;
+    blockers.extend(match context.scan_unfinished_packages().await {
+        Ok(unfinished) => unfinished.blockers(broken).to_vec(),
+        Err(error) => {
+            vec![Blocker::new(
+                BlockerKind::PackagesAtWork,
+                Evidence::Unknown { why: chain(&error) },
+            )]
+        }
+    });
+    blockers.push(Blocker::new(BlockerKind::Work, find_running_work(context).await));
+    let uptime = clock::since_boot();
+    if timing == CycleTiming::Scheduled && uptime < blocker::CLOCK_SYNC_TIMEOUT {
+        blockers.push(Blocker::for_clock(
+            uptime,
+            systemd.is_clock_synchronised().await.unwrap_or(false),
+        ));
+    }
+    if let Some(job) = job {
+        blockers.push(check_executor_refusal(context, job).await);
+    }
+    let is_unblocked = job.is_none_or(|job| blocker::check_blockers(job, &blockers).is_ok());
+    // Run the pre-lock hooks last, and only if nothing else blocks the cycle, because they may do
+    // real work.
+    if inhibitors == Evidence::No
+        && is_unblocked
+        && let Some(why) = context.run_hooks(HookPoint::PreLock).await?
+    {
+        return Ok(EffectOutcome::HookFailed(why));
+    }
+    let quorum = match node::addresses() {
+        Ok(addresses) => context.store.quorum_risk(&addresses).await,
+        Err(error) => Evidence::Unknown { why: chain(&error) },
+    };
+    Ok(EffectOutcome::Probed { inhibitors, quorum, blockers })
+}
+
+/// Asks the executor whether it would refuse the job's plan, rollback or reboot, so that the node
+/// is not drained for nothing.
+async fn check_executor_refusal(context: &EffectContext, job: &Job) -> Blocker {
+    let kind = match job {
+        Job { purpose: JobPurpose::Rollback, .. } => BlockerKind::Rollback,
+        Job { plan: Some(_), .. } => BlockerKind::Plan,
+        Job { .. } => BlockerKind::Trial,
+    };
+    let plan = job.plan.as_ref().map_or("", PlanId::as_str);
+    let query = async {
+        if job.is_rollback() {
+            let preview = rollback::preview(&context.bus).await?;
+            return Ok(rollback::find_refusal(&preview, plan).map(|why| why.to_string()));
+        }
+        let executor = context.executor().await?;
+        parse_response(&call_with_timeout(QUICK_CALL_TIMEOUT, executor.against(plan)).await?)
+    };
+    let evidence = match query.await {
+        Ok(None) => Evidence::No,
+        Ok(Some(why)) => Evidence::Yes { reasons: vec![why] },
+        Err(error) => Evidence::Unknown { why: chain(&error) },
+    };
+    Blocker::new(kind, evidence)
+}
+
+/// Asks the executor for running work that a disruption would interrupt. An executor from before an
+/// upgrade may lack the method, which counts as no work.
+async fn find_running_work(context: &EffectContext) -> Evidence {
+    let query = async {
+        let call = context.executor().await?.at_work().await;
+        if call.as_ref().is_err_and(is_unknown_method) {
+            return Ok(Vec::new());
+        }
+        parse_response(&call.map_err(CallError::Reply)?)
+    };
+    match tokio::time::timeout(QUICK_CALL_TIMEOUT, query).await {
+        Ok(Ok(reasons)) if reasons.is_empty() => Evidence::No,
+        Ok(Ok(reasons)) => Evidence::Yes { reasons },
+        Ok(Err(error)) => Evidence::Unknown { why: chain(&error) },
+        Err(_) => Evidence::Unknown { why: "no answer".to_owned() },
+    }
+}
+
+/// Evaluates the conditions configured in `[blockers]`.
+async fn check_configured_blockers(systemd: &Systemd, config: &BlockerSettings) -> Vec<Blocker> {
+    let mut blockers =
+        vec![Blocker::new(BlockerKind::Units, systemd.check_busy_units(&config.units).await)];
+    if config.users == LoggedInUsersPolicy::Wait {
+        blockers.push(Blocker::new(BlockerKind::Users, systemd.check_logged_in().await));
+    }
+    if config.battery == BatteryPolicy::Wait {
+        blockers.push(Blocker::new(
+            BlockerKind::Power,
+            power::check_on_battery(Path::new(power::POWER_SUPPLY_DIR)),
+        ));
+    }
+    if let Some(alerts) = &config.alerts {
+        blockers.push(Blocker::new(BlockerKind::Alerts, alerts::check_firing(alerts).await));
+    }
+    blockers
+}
+
+/// Takes the node out of service.
+pub(super) async fn drain(
+    context: EffectContext,
+    config: BlockerSettings,
+    wait: Duration,
+) -> EffectResult {
+    ensure_record_published(&context.publisher).await?;
+    ensure_slot_held(&context).await?;
+    hand_over_etcd_leadership(&context.store).await;
+    // Warn logged-in users while waiting for load balancers to notice the drain.
+    let warning = async {
+        if config.users == LoggedInUsersPolicy::Warn {
+            warn_users(&context, config.notice).await
+        } else {
+            Ok(())
+        }
+    };
+    let ((), warned) = tokio::join!(tokio::time::sleep(wait), warning);
+    warned?;
+    Ok(match context.run_hooks(HookPoint::PreApply).await? {
+        Some(why) => EffectOutcome::HookFailed(why),
+        None => EffectOutcome::Drained,
+    })
+}
+
+/// Returns the node to service by running the in-service hooks. Does nothing if the node was not
+/// drained.
+pub(super) async fn undrain(context: EffectContext) -> EffectResult {
+    match context.run_hooks(HookPoint::InService).await? {
+        Some(why) => Err(EffectError::HookRefused(why)),
+        None => Ok(EffectOutcome::Undrained),
+    }
+}
+
+/// Warns logged-in users repeatedly until `notice` has passed. Returns as soon as no user is logged
+/// in.
+async fn warn_users(context: &EffectContext, notice: Duration) -> Result<(), EffectError> {
+    let systemd = Systemd::new(context.bus.clone());
+    let mut left = notice;
+    while !left.is_zero() {
+        match systemd.check_logged_in().await {
+            Evidence::No => return Ok(()),
+            Evidence::Yes { .. } => {}
+            // Users may not receive the warning, but they still get the full notice period.
+            Evidence::Unknown { why } => warn!("cannot determine who is logged in: {why}"),
+        }
+        let executor = context.executor().await?;
+        call_with_timeout(QUICK_CALL_TIMEOUT, executor.announce(left.as_secs())).await?;
+        let pause = if left > FINAL_WARNING_PERIOD {
+            left.div_f32(2.0).max(FINAL_WARNING_PERIOD)
+        } else {
+            left
+        };
+        tokio::time::sleep(pause).await;
+        left = left.saturating_sub(pause);
+    }
+    Ok(())
+}
+
+/// Transfers etcd's leadership to another machine. A failure is only logged, because etcd elects a
+/// new leader anyway when this machine goes down.
+async fn hand_over_etcd_leadership(store: &SlotStore) {
+    let handover = match node::addresses() {
+        Ok(addresses) => store.transfer_leadership(&addresses).await.map_err(|why| why.to_string()),
+        Err(error) => Err(chain(&error)),
+    };
+    match handover {
+        Err(why) => warn!("cannot hand over etcd's leadership: {why}"),
+        Ok(LeadershipHandover { new_leader: handed_to, warning }) => {
+            if let Some(name) = handed_to {
+                info!("etcd's leadership was handed to member {name}");
+            }
+            if let Some(text) = warning {
+                warn!("{text}");
+            }
+        }
+    }
+}
+
+/// Returns an outcome that postpones the effect if workloads are still starting, because they must
+/// not be interrupted. An executor from before an upgrade may lack the method, which counts as
+/// none.
+pub(super) async fn check_still_starting(
+    executor: &ExecutorProxy<'_>,
+) -> Result<Option<EffectOutcome>, EffectError> {
+    let call = tokio::time::timeout(QUICK_CALL_TIMEOUT, executor.awaited()).await;
+    let starting: Vec<StartingWorkload> = match call {
+        Err(_) => return Err(EffectError::StartingWorkloadsUnknown),
+        Ok(Err(error)) if is_unknown_method(&error) => return Ok(None),
+        Ok(response) => parse_response(&response.map_err(CallError::Reply)?)?,
+    };
+    Ok((!starting.is_empty()).then_some(EffectOutcome::StillStarting(starting)))
+}
+
+/// Runs the pre-reboot hooks and asks the executor to reboot. `plan_to_install` is set if the next
+/// boot is to install a plan.
+pub(super) async fn reboot(
+    context: EffectContext,
+    boot: String,
+    plan_to_install: Option<PlanId>,
+    cause: RebootCause,
+) -> EffectResult {
+    let executor = context.executor().await?;
+    if let Some(outcome) = check_still_starting(&executor).await? {
+        return Ok(outcome);
+    }
+    if let Some(why) = context.run_hooks(HookPoint::PreReboot).await? {
+        return Ok(EffectOutcome::HookFailed(why));
+    }
+    if let Err(error) = ensure_slot_held(&context).await {
+        return Ok(EffectOutcome::RebootRefused(chain(&error)));
+    }
+    let response = match &plan_to_install {
+        None => {
+            call_with_timeout(
+                QUICK_CALL_TIMEOUT,
+                executor.reboot(&boot, cause == RebootCause::Admin),
+            )
+            .await?
+        }
+        Some(plan) => {
+            call_with_timeout(APPLY_AT_BOOT_TIMEOUT, executor.apply_at_boot(plan.as_str(), &boot))
+                .await?
+        }
+    };
+    let report: RebootReport = parse_response(&response)?;
+    match report {
+        RebootReport::NotReady { reason } => Ok(EffectOutcome::ApplyRefused(reason)),
+        RebootReport::Accepted => Ok(EffectOutcome::RebootAccepted),
+        RebootReport::Refused { reason } => Ok(EffectOutcome::RebootRefused(reason)),
+        RebootReport::AlreadyHappened => Err(EffectError::BootIdMismatch),
+    }
+}

@@ -1,0 +1,449 @@
+//! The state of a node that follows a channel: its persistent record of releases, and the report
+//! shown to administrators.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use jiff::Timestamp;
+use semver::Version;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    pins::{ImagePin, ImagePinPolicy},
+    release::Urgency,
+};
+use crate::{
+    cycle::verdict::{Verdict, VerdictCode},
+    packages::plan::PlanId,
+};
+
+/// The schema version of [`NodeReleaseState`].
+pub const SCHEMA: u32 = 1;
+
+/// A node's persistent record of which channel releases are installed, allowed and denied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReleaseState {
+    /// The format version, always [`SCHEMA`].
+    pub schema: u32,
+    /// The running release: every package of the release that the node uses was found installed.
+    pub current: Option<Version>,
+    /// The release that ran before `current`, for a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<Version>,
+    /// A release that has been partly installed since `current`.
+    #[serde(default)]
+    pub partial: Option<Version>,
+    /// Releases that failed on this node and were rolled back.
+    pub denied: BTreeSet<Version>,
+    /// The ids of the failed plans of each denied release.
+    #[serde(default)]
+    pub failed: BTreeMap<Version, BTreeSet<PlanId>>,
+    /// The release whose packages may be installed, according to the last channel check.
+    #[serde(default)]
+    pub allowed: Option<Version>,
+    /// The container image digests that the allowed release pins, by image name. `None` if the
+    /// release has no list of images.
+    #[serde(default)]
+    pub images: Option<BTreeMap<String, String>>,
+    /// The latest time at which the channel was verified. Used to detect a clock that was set back.
+    #[serde(default)]
+    #[serde(rename = "latest")]
+    pub last_verified: Option<Timestamp>,
+}
+
+/// Why a plan that was made from a channel release must not be started.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReleaseObstacle {
+    #[error("release {0} failed on this node (run `rebootctl allow {0}` to try it again)")]
+    Denied(Version),
+    /// The last check of the channel did not allow the release.
+    #[error("release {0} is no longer offered to this node: run `rebootctl check`")]
+    NotOffered(Version),
+    /// The channel was last verified at the given time, which is now in the future.
+    #[error("this machine's clock went backwards: the channel was last verified at {0}")]
+    ClockWentBack(Timestamp),
+    /// The channel's signatures have expired.
+    #[error(
+        "the channel metadata for release {version} expired at {expired_at}: run `rebootctl check`"
+    )]
+    Expired { version: Version, expired_at: Timestamp },
+}
+
+/// Whether a plan was rolled back before or after its update was confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RollbackTiming {
+    /// The plan's update cycle was still running.
+    BeforeConfirmation,
+    /// The plan's release was already recorded as running on this node.
+    AfterConfirmation,
+}
+
+/// How far the clock may step back before plans are refused.
+const MAX_CLOCK_STEP_BACK: Duration = Duration::from_secs(60);
+
+impl NodeReleaseState {
+    /// Records that a release is installed, completely or in part, even if it needed no package
+    /// changes. A denied release is never recorded. Returns whether the state changed.
+    pub fn record_installed(&mut self, version: &Version, complete: bool) -> bool {
+        if self.denied.contains(version) {
+            return false;
+        }
+        let before = (self.current.clone(), self.partial.clone());
+        if complete {
+            if self.current.as_ref() != Some(version) {
+                self.previous = self.current.take();
+            }
+            (self.current, self.partial) = (Some(version.clone()), None);
+        } else {
+            self.partial = Some(version.clone()).filter(|_| self.current.as_ref() != Some(version));
+        }
+        before != (self.current.clone(), self.partial.clone())
+    }
+
+    /// Records the release that the last channel check allows, and its container image pins.
+    /// Returns whether the state changed.
+    pub fn record_allowed(
+        &mut self,
+        allowed: Option<Version>,
+        images: Option<&[ImagePin]>,
+    ) -> bool {
+        let before = self.clone();
+        let pinned = |pin: &ImagePin| (pin.name.clone(), pin.digest.clone());
+        self.images = images.map(|pins| pins.iter().map(pinned).collect());
+        self.allowed = allowed;
+        *self != before
+    }
+
+    /// Records that the channel was verified at `now`, with signatures valid until `until`. Returns
+    /// whether the state changed.
+    pub fn record_verified(&mut self, now: Timestamp, until: Timestamp) -> bool {
+        // A stored time after the signatures' expiry must have come from a wrong clock, so drop it.
+        let before = self.last_verified.filter(|latest| *latest < until);
+        let latest = before.max(Some(now));
+        std::mem::replace(&mut self.last_verified, latest) != latest
+    }
+
+    /// Returns which container images this node may update to under its channel.
+    #[must_use]
+    pub fn image_policy(&self) -> ImagePinPolicy {
+        match &self.images {
+            _ if self.allowed.is_none() => ImagePinPolicy::Pinned(BTreeMap::new()),
+            Some(pins) => ImagePinPolicy::Pinned(pins.clone()),
+            None => ImagePinPolicy::ByTag,
+        }
+    }
+
+    /// Returns why a plan that was made from a channel release must not be started now, if there is
+    /// a reason.
+    #[must_use]
+    pub fn plan_obstacle(&self, source: &PlanRelease, now: Timestamp) -> Option<ReleaseObstacle> {
+        let PlanRelease { version, until, .. } = source;
+        if self.denied.contains(version) {
+            return Some(ReleaseObstacle::Denied(version.clone()));
+        }
+        if self.allowed.as_ref() != Some(version) {
+            return Some(ReleaseObstacle::NotOffered(version.clone()));
+        }
+        // If the clock were set back unnoticed, signatures would never expire.
+        if let Some(latest) =
+            self.last_verified.filter(|latest| now + MAX_CLOCK_STEP_BACK < *latest)
+        {
+            return Some(ReleaseObstacle::ClockWentBack(latest));
+        }
+        (*until <= now)
+            .then(|| ReleaseObstacle::Expired { version: version.clone(), expired_at: *until })
+    }
+
+    /// Records the rollback of a release's plan, so that neither the release nor the plan is tried
+    /// again. If the plan had been confirmed, the release no longer counts as running. Returns
+    /// whether the state changed.
+    pub fn deny(&mut self, version: Version, plan: PlanId, timing: RollbackTiming) -> bool {
+        if timing == RollbackTiming::AfterConfirmation {
+            self.partial.take_if(|partial| *partial == version);
+            if self.current.as_ref() == Some(&version) {
+                self.current = self.previous.take();
+            }
+        }
+        let plan = self.failed.entry(version.clone()).or_default().insert(plan);
+        self.denied.insert(version) || plan
+    }
+
+    /// Allows a denied release to be tried again. Returns whether it was denied.
+    pub fn allow(&mut self, version: &Version) -> bool {
+        self.failed.remove(version);
+        self.denied.remove(version)
+    }
+
+    /// Returns the denied releases, each with the ids of its failed plans.
+    #[must_use]
+    pub fn denials(&self) -> BTreeMap<Version, BTreeSet<PlanId>> {
+        let failed = |version: &Version| self.failed.get(version).cloned().unwrap_or_default();
+        self.denied.iter().map(|version| (version.clone(), failed(version))).collect()
+    }
+}
+
+impl Default for NodeReleaseState {
+    fn default() -> Self {
+        Self {
+            schema: SCHEMA,
+            current: None,
+            previous: None,
+            partial: None,
+            denied: BTreeSet::new(),
+            failed: BTreeMap::new(),
+            allowed: None,
+            images: None,
+            last_verified: None,
+        }
+    }
+}
+
+/// The channel release that a plan was made from. Stored on disk with the plan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanRelease {
+    pub version: Version,
+    /// When the channel's signatures expire. The plan is not started after that.
+    pub until: Timestamp,
+    /// Whether installing the plan completes the release.
+    pub complete: bool,
+}
+
+/// The result of a channel check, as shown to administrators.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelReport {
+    /// The channel's name. Empty if the node follows no channel.
+    pub channel: String,
+    /// The release that runs on this node.
+    pub current: Option<Version>,
+    /// A release that is only partly installed on this node.
+    pub partial: Option<Version>,
+    /// The release to update to.
+    pub target: Option<Version>,
+    /// The target release's notes.
+    pub notes: String,
+    /// The target release's urgency.
+    pub urgency: Urgency,
+    /// One message for each release that is held back, with the reason.
+    pub held: Vec<String>,
+    /// One message for each package of the target release that cannot be installed.
+    #[serde(rename = "lacks")]
+    pub unavailable: Vec<String>,
+    /// Why the channel could not be fetched or verified.
+    pub problem: Option<String>,
+    /// When a rollout next reaches this node, which may change the chosen release.
+    #[serde(rename = "again")]
+    pub next_change: Option<Timestamp>,
+    /// Seconds until the next channel check, if the channel or its pacing server sets an interval.
+    pub wait: Option<u64>,
+}
+
+/// The maximum number of unavailable packages that a verdict names.
+const MAX_NAMED_PACKAGES: usize = 5;
+
+impl ChannelReport {
+    /// Returns the verdicts about the node's release, held releases, unavailable packages and
+    /// channel errors.
+    #[must_use]
+    pub fn verdicts(&self) -> Vec<Verdict> {
+        let channel = &self.channel;
+        if channel.is_empty() {
+            return Vec::new();
+        }
+        let release = match (&self.current, &self.target) {
+            (None, None) => format!("no release of {channel} runs here yet"),
+            (Some(current), None) => format!("release {current} of {channel} runs here"),
+            (current, Some(target)) => {
+                let from = current.as_ref().map_or_else(
+                    || "no release runs here yet".to_owned(),
+                    |current| format!("{current} runs here"),
+                );
+                let notes =
+                    if self.notes.is_empty() { String::new() } else { format!(": {}", self.notes) };
+                let urgency = self.urgency.name();
+                format!("release {target} of {channel} is offered ({urgency}); {from}{notes}")
+            }
+        };
+        let release = match &self.partial {
+            Some(partial) => format!("{release}; a part of {partial} is installed"),
+            None => release,
+        };
+        let held = (!self.held.is_empty()).then(|| self.held.join("; "));
+        let unavailable = (!self.unavailable.is_empty()).then(|| {
+            let more = self.unavailable.len().saturating_sub(MAX_NAMED_PACKAGES);
+            let named = self
+                .unavailable
+                .iter()
+                .take(MAX_NAMED_PACKAGES)
+                .map(String::as_str)
+                .collect::<Vec<_>>();
+            let more = if more > 0 { format!("; and {more} more") } else { String::new() };
+            format!("some packages of the release cannot be installed: {}{more}", named.join("; "))
+        });
+        let problem = self.problem.as_ref().map(|why| format!("{channel}: {why}"));
+        [
+            Some(Verdict::new(VerdictCode::Release, release)),
+            held.map(|text| Verdict::new(VerdictCode::ReleaseHeld, text)),
+            unavailable.map(|text| Verdict::new(VerdictCode::ReleaseIncomplete, text)),
+            problem.map(|text| Verdict::new(VerdictCode::ChannelProblem, text)),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_release_is_recorded_until_a_release_is_complete() {
+        let mut memory = NodeReleaseState::default();
+        let [one, two] = [1, 2].map(|major| Version::new(major, 0, 0));
+        assert!(memory.record_installed(&one, true) && !memory.record_installed(&one, true));
+        assert!(memory.record_installed(&two, false));
+        assert_eq!((&memory.current, &memory.partial), (&Some(one.clone()), &Some(two.clone())));
+        assert!(memory.record_installed(&two, true));
+        assert_eq!((&memory.current, &memory.partial), (&Some(two.clone()), &None));
+        assert!(
+            !memory.record_installed(&two, false),
+            "another package of the running release changes nothing"
+        );
+        memory.denied.insert(one.clone());
+        assert!(!memory.record_installed(&one, true), "a denied release is not recorded");
+    }
+
+    #[test]
+    fn after_the_rollback_of_a_confirmed_release_the_previous_one_runs() {
+        let mut memory = NodeReleaseState::default();
+        let [one, two] = [1, 2].map(|major| Version::new(major, 0, 0));
+        for version in [&one, &two, &two] {
+            memory.record_installed(version, true);
+        }
+        let plan = PlanId::parse(&"a".repeat(64)).unwrap();
+        for _ in 0..2 {
+            memory.deny(two.clone(), plan.clone(), RollbackTiming::AfterConfirmation);
+            assert_eq!(memory.current.as_ref(), Some(&one));
+        }
+    }
+
+    #[test]
+    fn failed_release_is_denied_until_allowed() {
+        let (mut memory, version) = (NodeReleaseState::default(), Version::new(1, 0, 0));
+        let plan = PlanId::from_packages(&[], &[]);
+        assert!(memory.deny(version.clone(), plan.clone(), RollbackTiming::BeforeConfirmation));
+        assert!(
+            !memory.deny(version.clone(), plan.clone(), RollbackTiming::BeforeConfirmation)
+                && !memory.record_installed(&version, true)
+        );
+        assert_eq!(memory.denials(), [(version.clone(), [plan].into())].into());
+        assert!(
+            memory.allow(&version)
+                && !memory.allow(&version)
+                && memory == NodeReleaseState::default()
+        );
+        memory.denied.insert(version.clone());
+        assert_eq!(
+            memory.denials(),
+            [(version, BTreeSet::new())].into(),
+            "older versions stored no failed plans"
+        );
+    }
+
+    #[test]
+    fn plan_needs_an_offered_release_valid_signatures_and_a_sane_clock() {
+        let at = |second: i64| Timestamp::from_second(second).unwrap();
+        let (one, two) = (Version::new(1, 0, 0), Version::new(2, 0, 0));
+        let source = PlanRelease { version: one.clone(), until: at(10_000), complete: true };
+        let mut memory = NodeReleaseState::default();
+        assert!(
+            memory.plan_obstacle(&source, at(0)).unwrap().to_string().contains("no longer offered")
+        );
+        assert!(
+            memory.record_allowed(Some(one.clone()), None)
+                && !memory.record_allowed(Some(one), None)
+        );
+        let until = at(10_000);
+        assert!(
+            memory.record_verified(at(5000), until) && !memory.record_verified(at(5000), until)
+        );
+        assert_eq!(memory.plan_obstacle(&source, at(5000)), None);
+        assert_eq!(
+            memory.plan_obstacle(&source, at(4970)),
+            None,
+            "small clock corrections are tolerated"
+        );
+        let clock_message = "this machine's clock went backwards: the channel was last verified at 1970-01-01T01:23:20Z";
+        assert_eq!(memory.plan_obstacle(&source, at(4000)).unwrap().to_string(), clock_message);
+        assert!(!memory.record_verified(at(4000), until), "the latest time is kept");
+        assert!(
+            memory.plan_obstacle(&source, at(10_000)).unwrap().to_string().contains("expired at")
+        );
+        memory.last_verified = Some(at(70_000));
+        assert!(memory.plan_obstacle(&source, at(5000)).is_some());
+        assert!(memory.record_verified(at(5000), until), "a time from a wrong clock is dropped");
+        assert_eq!(memory.plan_obstacle(&source, at(5000)), None);
+        assert!(memory.record_allowed(Some(two), None));
+        assert!(
+            memory
+                .plan_obstacle(&source, at(5000))
+                .unwrap()
+                .to_string()
+                .contains("no longer offered")
+        );
+    }
+
+    #[test]
+    fn image_policy_follows_the_allowed_release() {
+        let mut memory = NodeReleaseState::default();
+        assert_eq!(
+            memory.image_policy(),
+            ImagePinPolicy::Pinned(BTreeMap::new()),
+            "the channel was not checked yet"
+        );
+        let one = Some(Version::new(1, 0, 0));
+        assert!(memory.record_allowed(one.clone(), None));
+        assert_eq!(memory.image_policy(), ImagePinPolicy::ByTag);
+        let pin: ImagePin = format!("web:1@sha256:{}", "0f".repeat(32)).parse().unwrap();
+        assert!(memory.record_allowed(one.clone(), Some(std::slice::from_ref(&pin))));
+        assert!(!memory.record_allowed(one, Some(std::slice::from_ref(&pin))));
+        assert!(memory.image_policy().allows_image("web:1", Some(&pin.digest)));
+        assert!(memory.record_allowed(None, None));
+        assert_eq!(
+            memory.image_policy(),
+            ImagePinPolicy::Pinned(BTreeMap::new()),
+            "the release was recalled"
+        );
+    }
+
+    #[test]
+    fn report_has_verdicts_only_if_a_channel_is_followed() {
+        assert!(ChannelReport::default().verdicts().is_empty());
+        let version = |text: &str| Some(Version::parse(text).unwrap());
+        let report = ChannelReport {
+            channel: "stable".to_owned(),
+            current: version("1.0.0"),
+            target: version("1.1.0"),
+            notes: "September".to_owned(),
+            held: vec!["2.0.0 is not within <2".to_owned()],
+            unavailable: (1..=7).map(|n| format!("p{n} 1")).collect(),
+            problem: Some("timestamp: it cannot be fetched".to_owned()),
+            ..ChannelReport::default()
+        };
+        let verdicts: Vec<_> = report.verdicts().into_iter().map(|v| (v.code, v.text)).collect();
+        let expected = [
+            ("release", "release 1.1.0 of stable is offered (medium); 1.0.0 runs here: September"),
+            ("release-held", "2.0.0 is not within <2"),
+            (
+                "release-incomplete",
+                "some packages of the release cannot be installed: p1 1; p2 1; p3 1; p4 1; p5 1; and 2 more",
+            ),
+            ("channel-problem", "stable: timestamp: it cannot be fetched"),
+        ];
+        assert_eq!(verdicts, expected.map(|(code, text)| (code.to_owned(), text.to_owned())));
+        let fresh = ChannelReport { channel: "stable".to_owned(), ..ChannelReport::default() };
+        assert_eq!(fresh.verdicts()[0].text, "no release of stable runs here yet");
+    }
+}

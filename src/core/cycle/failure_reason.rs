@@ -1,0 +1,152 @@
+//! Builds the reason text for a failure. The text is short enough for `rebootctl status` or a
+//! notification, and quotes the failing program's own error.
+
+use crate::text::{Replacement, one_line, sanitize, truncate};
+
+/// The maximum length of a failure reason: five lines of 100 characters.
+pub(crate) const MAX_BYTES: usize = 500;
+/// When two failure reasons are joined, the first is never shortened below this length.
+const MIN_FIRST_REASON_BYTES: usize = 300;
+/// The space reserved for the last clause of a failure reason, which names the log.
+const LOG_CLAUSE_BYTES: usize = 80;
+/// The maximum length of a quote from a program's output.
+const MAX_QUOTE_BYTES: usize = 240;
+const MAX_QUOTED_LINE_BYTES: usize = 200;
+const MAX_QUOTED_LINES: usize = 4;
+/// Only this many lines at the end of a program's output are searched for its error.
+pub const SEARCHED_LINES: usize = 40;
+
+/// An output line that contains one of these markers is the fatal error, and is quoted without
+/// context.
+const FATAL_MARKS: [&str; 5] = ["[emerg]", "[crit]", "fatal:", "panic:", "panicked at"];
+const ERROR_MARKS: [&str; 6] = ["error", "fatal", "cannot", "can't", "could not", "invalid"];
+/// Prefixes of the lines in which init tools merely report that another program has failed.
+const INIT_TOOL_PREFIXES: [&str; 4] =
+    ["Job for ", "See \"systemctl status", "invoke-rc.d: ", "Could not execute systemctl"];
+
+/// Returns `reason` as a single line of at most [`MAX_BYTES`].
+#[must_use]
+pub fn limit_length(reason: &str) -> String {
+    shorten(&one_line(reason), MAX_BYTES)
+}
+
+/// Joins two failure reasons as `first; link: second`, within [`MAX_BYTES`]. Clauses of `second`
+/// that already occur in `first` are dropped.
+#[must_use]
+pub fn join_reasons(first: &str, link: &str, second: &str) -> String {
+    let is_new = |clause: &&str| !first.split("; ").any(|known| known == *clause);
+    let new: Vec<&str> = second.split("; ").filter(is_new).collect();
+    let second = if new.is_empty() { "the same failure".to_owned() } else { new.join("; ") };
+    let room = MAX_BYTES.saturating_sub(link.len() + "; : ".len());
+    let first = shorten(first, room.saturating_sub(second.len()).max(MIN_FIRST_REASON_BYTES));
+    format!("{first}; {link}: {}", shorten(&second, room.saturating_sub(first.len())))
+}
+
+/// Joins as many distinct `sentences` as fit into `max_bytes` (at least one), followed by a count
+/// of the rest.
+#[must_use]
+pub fn join_sentences(sentences: &[String], max_bytes: usize) -> String {
+    let mut seen = std::collections::BTreeSet::new();
+    let mut distinct = sentences.iter().filter(|sentence| seen.insert(*sentence)).peekable();
+    let room = max_bytes.saturating_sub("; and 9999 more".len());
+    let mut text = distinct.next().map(|first| shorten(first, room)).unwrap_or_default();
+    while let Some(next) = distinct.next_if(|next| text.len() + 2 + next.len() <= room) {
+        text = format!("{text}; {next}");
+    }
+    match distinct.count() {
+        0 => text,
+        more => format!("{text}; and {more} more"),
+    }
+}
+
+/// Shortens `text` by cutting out its middle. Both ends matter: a unit's error is in the first
+/// clause of a reason, and a script's error is at the end, before the log's name.
+fn shorten(text: &str, max_bytes: usize) -> String {
+    if text.len() <= max_bytes {
+        return text.to_owned();
+    }
+    let first_clause = text.find("; ").map(|end| end + "; …".len());
+    let first_clause = first_clause.filter(|bytes| bytes + LOG_CLAUSE_BYTES <= max_bytes);
+    let head = truncate(text, first_clause.unwrap_or_default().max(max_bytes / 4));
+    let tail_start = text.len() - max_bytes.saturating_sub(head.len());
+    let tail = (tail_start..=text.len()).find_map(|start| text.get(start..));
+    format!("{head}{}", tail.unwrap_or_default())
+}
+
+/// Extracts the lines of a failed program's `output` that say why it failed. Returns an empty
+/// string if the program printed nothing.
+///
+/// The quote is the line that is marked as fatal, if there is one. Otherwise it is the first error
+/// line and the last lines of output.
+#[must_use]
+pub fn quote_error(output: &[&str]) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    let mut in_unit_status = false;
+    for line in &output[output.len().saturating_sub(SEARCHED_LINES)..] {
+        // `systemctl status` prints a heading and an indented table before the unit's journal.
+        in_unit_status =
+            line.starts_with(['×', '●', '○']) || (in_unit_status && line.starts_with(' '));
+        let message =
+            clean_output_line(line).filter(|message| !in_unit_status && !lines.contains(message));
+        lines.extend(message);
+    }
+    let has =
+        |line: &str, marks: &[&str]| marks.iter().any(|mark| line.to_lowercase().contains(mark));
+    if let Some(fatal) = lines.iter().rfind(|line| has(line, &FATAL_MARKS)) {
+        return fatal.clone();
+    }
+    let error = lines.iter().position(|line| has(line, &ERROR_MARKS));
+    let (mut chosen, mut bytes) = (Vec::new(), 0);
+    for index in
+        error.into_iter().chain((0..lines.len()).rev().filter(|index| Some(*index) != error))
+    {
+        bytes += lines[index].len() + 2;
+        if bytes > MAX_QUOTE_BYTES || chosen.len() == MAX_QUOTED_LINES {
+            break;
+        }
+        chosen.push(index);
+    }
+    chosen.sort_unstable();
+    chosen.iter().map(|index| lines[*index].as_str()).collect::<Vec<_>>().join("; ")
+}
+
+/// Strips timestamps and terminal control characters from an output line. Returns `None` if the
+/// line is empty, or comes from systemd or another init tool.
+fn clean_output_line(line: &str) -> Option<String> {
+    let line = line.trim().rsplit('\r').next()?;
+    let mut text = match parse_journal_line(line) {
+        Some((program, _)) if program.starts_with("systemd[") => return None,
+        Some((_, text)) => text,
+        None => line,
+    };
+    let is_time = |word: &str| {
+        word.len() >= 8
+            && word.contains(['/', ':', '-'])
+            && word.bytes().all(|byte| byte.is_ascii_digit() || b"/:-.+TZ".contains(&byte))
+    };
+    while let Some((_, rest)) = text.split_once(' ').filter(|(word, _)| is_time(word)) {
+        text = rest;
+    }
+    // Drop nginx's `PID#TID:`, which would make each repetition of the same error look different.
+    let is_process = |word: &str| {
+        let ids = word.strip_suffix(':').and_then(|word| word.split_once('#'));
+        ids.is_some_and(|(pid, tid)| pid.parse::<u32>().is_ok() && tid.parse::<u32>().is_ok())
+    };
+    let words: Vec<&str> = text.split(' ').filter(|word| !is_process(word)).collect();
+    let text = sanitize(&words.join(" "), Replacement::Nothing, &[]);
+    let is_noise =
+        text.is_empty() || INIT_TOOL_PREFIXES.iter().any(|start| text.starts_with(start));
+    (!is_noise).then(|| truncate(&text, MAX_QUOTED_LINE_BYTES))
+}
+
+/// Splits a journal line such as `Dec 26 01:15:48 host nginx[410]: text` into the program and the
+/// text.
+fn parse_journal_line(line: &str) -> Option<(&str, &str)> {
+    let (head, text) = line.split_once("]: ")?;
+    match head.split(' ').collect::<Vec<_>>()[..] {
+        [_month, _day, time, _host, program] if time.matches(':').count() == 2 => {
+            Some((program, text))
+        }
+        _ => None,
+    }
+}

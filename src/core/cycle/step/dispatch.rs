@@ -1,0 +1,137 @@
+//! Issues the effect that belongs to each phase, and makes the transitions that need no effect
+//! outcome, such as starting a cycle or leaving the queue.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::{Effect, Phase, PhaseTask, StateMachine};
+use crate::{
+    cycle::{
+        gate,
+        invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
+    },
+    lock::semaphore::Halt,
+};
+
+impl StateMachine<'_> {
+    /// Re-evaluates the pending work against the gate: starts a cycle, leaves the queue, or starts
+    /// the recovery of a failed node.
+    pub(super) fn reevaluate_pending_work(&mut self) {
+        match &self.state.phase {
+            Phase::Steady => self.start_cycle_if_allowed(),
+            Phase::Queued { .. } => {
+                // Use the current pending work, not the queued job: an administrator may have made
+                // or cancelled an immediate request since.
+                let keep = gate::pending_job(&self.state, self.policy).is_some_and(|job| {
+                    gate::may_stay_queued(&self.state, self.policy, self.now, &job).is_ok()
+                });
+                if !keep {
+                    self.enter_phase(Phase::Leaving);
+                }
+            }
+            Phase::Probing { .. }
+            | Phase::Leaving
+            | Phase::Preflight { .. }
+            | Phase::Draining { .. }
+            | Phase::Recording { .. }
+            | Phase::Applying { .. }
+            | Phase::Running { .. }
+            | Phase::Deciding { .. }
+            | Phase::Rebooting { .. }
+            | Phase::Restoring { .. }
+            | Phase::Verifying { .. }
+            | Phase::Confirming { .. }
+            | Phase::Returning { .. }
+            | Phase::Releasing { .. }
+            | Phase::Undoing { .. } => {}
+            Phase::Failed { .. } => self.start_recovery(),
+        }
+    }
+
+    fn start_cycle_if_allowed(&mut self) {
+        let now = self.now.mono;
+        if let Some(job) = gate::pending_job(&self.state, self.policy) {
+            if gate::may_begin(&self.state, self.policy, self.now, &job).is_ok() {
+                self.enter_phase(Phase::Probing { job });
+            }
+        } else {
+            // No work is pending, so the immediate-apply request and an expired hold-off are
+            // obsolete.
+            self.state.immediate_apply_since = None;
+            self.state.hold_off.take_if(|hold_off| hold_off.until <= now);
+        }
+    }
+
+    /// Issues the current phase's effect. `tries` counts its earlier failures, and `since` is the
+    /// time of the first one.
+    pub(super) fn issue_phase_effect(&mut self, tries: u32, since: Option<Timestamp>) {
+        if self.intercept_disallowed_reboot() {
+            return;
+        }
+        if let Some(effect) = self.next_phase_effect() {
+            let id = self.issue_effect(effect);
+            self.state.task = PhaseTask::Running { id, tries, since };
+        }
+    }
+
+    fn next_phase_effect(&mut self) -> Option<Effect> {
+        let now = self.now;
+        if self.is_waiting_for_startup() {
+            return Some(Effect::Verify(
+                self.state.phase.job_holding_slot().and_then(|job| job.plan.clone()),
+            ));
+        }
+        let repairs =
+            self.state.phase.job().is_some_and(|job| gate::needs_repair_step(&self.state, job));
+        match &mut self.state.phase {
+            Phase::Steady | Phase::Running { .. } => None,
+            Phase::Probing { .. } => Some(Effect::Probe),
+            Phase::Preflight { .. } => Some(Effect::Preflight),
+            Phase::Queued { job } => {
+                Some(Effect::AcquireSlot { reason: job.reason.clone(), release: job.plan.clone() })
+            }
+            Phase::Leaving => Some(Effect::LeaveQueue),
+            Phase::Draining { .. } => Some(Effect::Drain),
+            Phase::Recording { .. } => Some(Effect::Record),
+            Phase::Applying { job, attempts: orders } => {
+                *orders = (*orders + 1).min(MAX_APPLY_ATTEMPTS);
+                let effect = if job.at_boot { Effect::FinishApplyAtBoot } else { Effect::Apply };
+                job.plan.clone().map(effect)
+            }
+            Phase::Undoing { job, attempts: orders, .. } => {
+                *orders = (*orders + 1).min(MAX_ROLLBACK_ATTEMPTS);
+                job.plan.clone().map(Effect::RollBack)
+            }
+            Phase::Deciding { .. } if repairs => Some(Effect::Repair),
+            Phase::Deciding { .. } => Some(Effect::ReadRebootEvidence),
+            Phase::Rebooting { job, boot, requests, .. } => {
+                *requests += 1;
+                let boot = boot.clone();
+                Some(match job.plan.clone().filter(|_| job.at_boot) {
+                    Some(plan) => Effect::ApplyAtBoot { boot, plan },
+                    None => Effect::Reboot(boot),
+                })
+            }
+            Phase::Restoring { .. } => Some(Effect::Restore),
+            Phase::Verifying { job, .. } => Some(Effect::Verify(job.plan.clone())),
+            Phase::Confirming { job } => Some(Effect::Confirm(job.plan.clone())),
+            Phase::Returning { .. } => Some(Effect::Undrain),
+            Phase::Releasing { .. } => Some(Effect::Release),
+            Phase::Failed { job, reason, halted: false, .. } => Some(Effect::Halt(Halt {
+                reason: reason.clone(),
+                by: self.policy.name.clone(),
+                since: now.wall,
+                release: job.plan.as_ref().map(ToString::to_string),
+                expires: None,
+            })),
+            Phase::Failed { job, halted: true, .. } => Some(Effect::Verify(job.plan.clone())),
+        }
+    }
+
+    /// Returns the interval between health polls: `verify_settle`, clamped to between 1 and 5
+    /// seconds.
+    pub(super) fn health_poll_interval(&self) -> Duration {
+        self.policy.verify_settle.clamp(Duration::from_secs(1), Duration::from_secs(5))
+    }
+}

@@ -1,0 +1,226 @@
+//! The transitions of update preparation: checking for updates and staging them. Preparation runs
+//! independently of the cycle, and pauses while a cycle changes the machine.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::{Effect, EffectOutcome, PreparationTask, StateMachine};
+use crate::{
+    cycle::{
+        event::RecheckHint,
+        policy::Policy,
+        state::StagedPlan,
+        verdict::{Verdict, VerdictCode},
+    },
+    packages::{choice::KeptBack, plan::Plan, unfinished::UnfinishedPackages},
+    reboot::rate_limit::already_rebooted_for,
+    workloads::health::Evidence,
+};
+
+/// The delay before retrying after the first failed check. It doubles with each further failure.
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(20);
+/// The longest delay before retrying a failed check.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(4 * 3600);
+/// The delay before retrying a failed check is also capped at this many check intervals.
+const MAX_RETRY_INTERVALS: u32 = 6;
+
+/// How long to wait before testing a metered connection again.
+const METERED_RETRY_DELAY: Duration = Duration::from_secs(300);
+
+impl StateMachine<'_> {
+    /// Starts an update check if one is due and allowed.
+    pub(super) fn start_check_if_due(&mut self) {
+        let idle = self.state.preparation.task == PreparationTask::Idle;
+        let due =
+            self.state.preparation.requested || self.state.preparation.next_check <= self.now.mono;
+        if idle && due && self.state.may_check() {
+            let id = self.issue_effect(Effect::Check);
+            self.state.preparation.requested = false;
+            self.state.preparation.checks += 1;
+            self.state.preparation.next_check = self.now.mono;
+            self.state.preparation.task = PreparationTask::Checking { id };
+        }
+    }
+
+    /// Brings the next update check forward if the new policy's interval is shorter. If the staged
+    /// plan was selected under different rules, requests a check immediately.
+    pub(super) fn reschedule_check_for_new_policy(&mut self) {
+        let refused = self.state.refused.is_some();
+        if self
+            .state
+            .staged
+            .as_ref()
+            .map_or(refused, |s| s.choice != self.policy.selection_rules_id)
+        {
+            self.state.preparation.requested = true;
+        }
+        let policy = self.policy;
+        let checked = self.state.preparation.last_ok.is_some();
+        let base = if checked { policy.check_interval } else { policy.first_check_delay };
+        let delay = Policy::with_jitter(
+            base,
+            policy.check_spread,
+            &policy.node,
+            self.state.preparation.checks,
+        );
+        let latest = self.now.mono.plus(delay);
+        self.state.preparation.next_check = self.state.preparation.next_check.min(latest);
+    }
+
+    pub(super) fn handle_preparation_outcome(&mut self, outcome: EffectOutcome) {
+        match (self.state.preparation.task.clone(), outcome) {
+            (
+                PreparationTask::Checking { .. },
+                EffectOutcome::Checked { plan, kept_back, reboot, choice, again },
+            ) => {
+                let security_kept_back = kept_back.iter().any(KeptBack::is_blocked_security_update);
+                let since =
+                    self.state.preparation.security_kept_back_since.unwrap_or(self.now.wall);
+                self.state.preparation.security_kept_back_since =
+                    security_kept_back.then_some(since);
+                self.state.preparation.kept_back = kept_back;
+                self.state.preparation.recheck_hint = again;
+                self.handle_check_result(plan, reboot, choice);
+            }
+            (PreparationTask::Checking { .. }, EffectOutcome::Failed(error)) => {
+                self.fail_preparation(
+                    VerdictCode::CheckFailed,
+                    &format!("the check failed: {error}"),
+                );
+            }
+            (PreparationTask::Staging { plan, choice, .. }, EffectOutcome::Staged) => {
+                self.state.staged = Some(StagedPlan { plan, at: self.now.wall, choice });
+                self.finish_preparation();
+            }
+            (
+                PreparationTask::Checking { .. } | PreparationTask::Staging { .. },
+                EffectOutcome::Metered(why),
+            ) => {
+                self.postpone_while_metered(&why);
+            }
+            (PreparationTask::Staging { plan, .. }, EffectOutcome::Failed(error)) => {
+                let text = format!("staging {} failed: {error}", plan.id.short());
+                self.fail_preparation(VerdictCode::StageFailed, &text);
+            }
+            (_, outcome) => {
+                // The outcome does not belong to the running effect. Treat it as a failed check.
+                self.ignore_event(&format!(
+                    "unexpected result of a check or staging: {}",
+                    outcome.name()
+                ));
+                self.fail_preparation(
+                    VerdictCode::CheckFailed,
+                    "the check returned an unexpected result",
+                );
+            }
+        }
+    }
+
+    pub(super) fn handle_package_scan(&mut self, scan: &UnfinishedPackages) {
+        if let Some(installed) = &scan.installed {
+            self.state.reboots.observe_installed_packages(installed);
+        }
+        self.state.repairs.observe_packages(scan);
+        let since = self.state.unfinished.as_ref().and_then(|before| before.since);
+        let since = since.unwrap_or(self.now.wall);
+        self.state.unfinished = scan.verdict().map(|verdict| verdict.since(since));
+    }
+
+    fn handle_check_result(&mut self, plan: Option<Plan>, reboot: Evidence, choice: String) {
+        self.state.preparation.last_ok = Some(self.now.wall);
+        self.state.preparation.offered = plan.as_ref().map(|plan| plan.id.clone());
+        match &reboot {
+            Evidence::No => self.state.rebooted_for.clear(),
+            // Forget reboot reasons that have cleared, so that they count again if they return.
+            Evidence::Yes { reasons }
+                if already_rebooted_for(reasons, &self.state.rebooted_for) =>
+            {
+                self.state.rebooted_for.clone_from(reasons);
+            }
+            Evidence::Yes { .. } | Evidence::Unknown { .. } => {}
+        }
+        self.state.reboot_needed = reboot;
+        match plan {
+            Some(plan) if self.state.denied.contains_key(&plan.id) => {
+                self.state.staged = None;
+                self.finish_preparation();
+            }
+            Some(plan) => match &mut self.state.staged {
+                Some(staged) if staged.plan.id == plan.id => {
+                    staged.choice = choice;
+                    self.finish_preparation();
+                }
+                _ => {
+                    let id = self.issue_effect(Effect::Stage(plan.id.clone()));
+                    self.state.preparation.task = PreparationTask::Staging { id, plan, choice };
+                }
+            },
+            None => {
+                self.state.staged = None;
+                self.state.refused = None;
+                self.finish_preparation();
+            }
+        }
+    }
+
+    fn finish_preparation(&mut self) {
+        self.state.preparation.problem = None;
+        self.state.preparation.task = PreparationTask::Idle;
+        let RecheckHint { wait, at, fetch_failed: unseen } = self.state.preparation.recheck_hint;
+        let delay = if unseen {
+            self.count_preparation_failure()
+        } else {
+            self.state.preparation.failures = 0;
+            Policy::with_jitter(
+                wait.unwrap_or(self.policy.check_interval),
+                self.policy.check_spread,
+                &self.policy.node,
+                self.state.preparation.checks,
+            )
+        };
+        // If the channel's recheck time has already passed, check again in one second.
+        let until = |at: Timestamp| {
+            Duration::try_from(at.duration_since(self.now.wall)).unwrap_or(Duration::ZERO)
+        };
+        let delay = at.map_or(delay, |at| delay.min(until(at).max(Duration::from_secs(1))));
+        self.state.preparation.next_check = self.now.mono.plus(delay);
+    }
+
+    /// Postpones checking and staging while the connection is metered. This does not count as a
+    /// failure.
+    fn postpone_while_metered(&mut self, why: &str) {
+        self.record_preparation_problem(Verdict::new(VerdictCode::Metered, why));
+        let delay = METERED_RETRY_DELAY.min(self.policy.check_interval);
+        self.state.preparation.next_check = self.now.mono.plus(delay);
+    }
+
+    fn fail_preparation(&mut self, code: VerdictCode, text: &str) {
+        self.record_preparation_problem(Verdict::new(code, text));
+        let delay = self.count_preparation_failure();
+        self.state.preparation.next_check = self.now.mono.plus(delay);
+    }
+
+    /// Ends the running check or staging, and records why. If the previous problem had the same
+    /// verdict code, its start time is kept.
+    fn record_preparation_problem(&mut self, verdict: Verdict) {
+        let preparation = &mut self.state.preparation;
+        let since = preparation
+            .problem
+            .as_ref()
+            .filter(|problem| problem.code == verdict.code)
+            .and_then(|problem| problem.since)
+            .unwrap_or(self.now.wall);
+        preparation.problem = Some(verdict.since(since));
+        preparation.task = PreparationTask::Idle;
+    }
+
+    /// Counts a failed check or staging, and returns the back-off delay before the next check.
+    fn count_preparation_failure(&mut self) -> Duration {
+        let before = self.state.preparation.failures;
+        self.state.preparation.failures = before.saturating_add(1);
+        let interval = self.policy.check_interval.max(Duration::from_secs(1));
+        let doubled = INITIAL_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(before));
+        doubled.min(MAX_RETRY_DELAY).min(interval.saturating_mul(MAX_RETRY_INTERVALS))
+    }
+}

@@ -1,0 +1,139 @@
+//! Reports the options of unattended-upgrades that are not migrated, each with what lockkeeper does
+//! instead.
+
+use super::{
+    AptOptions,
+    translation::{UnattendedTranslation, UnmigratedOption},
+};
+
+const PREFIX: &str = "Unattended-Upgrade::";
+/// An old spelling of the option prefix, which unattended-upgrades still reads.
+const LEGACY_PREFIX: &str = "Unattended-Upgrades::";
+
+/// The options that the other modules translate.
+const TRANSLATED_OPTIONS: [&str; 16] = [
+    "Mail",
+    "MailReport",
+    "MailOnlyOnError",
+    "Sender",
+    "Origins-Pattern",
+    "Allowed-Origins",
+    "Package-Blacklist",
+    "Package-Whitelist",
+    "Package-Whitelist-Strict",
+    "Automatic-Reboot",
+    "Automatic-Reboot-Time",
+    "Automatic-Reboot-WithUsers",
+    "Update-Days",
+    "OnlyOnACPower",
+    "Skip-Updates-On-Metered-Connections",
+    "Remove-Unused-Kernel-Packages",
+];
+
+const JOURNAL_NOTE: &str = "not needed: everything is in the journal";
+const AUTOREMOVE_NOTE: &str = "only old kernels are removed, not other unused packages: run `apt autoremove` yourself from time to time";
+const USERS_NOTE: &str = "all logged-in users are notified, or waited for (blockers.users)";
+const DEV_RELEASE_NOTE: &str = "a development release is updated like any other";
+
+const OPTION_NOTES: [(&str, &str); 19] = [
+    ("Remove-New-Unused-Dependencies", AUTOREMOVE_NOTE),
+    ("Remove-Unused-Dependencies", AUTOREMOVE_NOTE),
+    ("Automatic-Reboot-WithSystemUsers", USERS_NOTE),
+    ("Automatic-Reboot-IgnoredUsers", USERS_NOTE),
+    ("MinimalSteps", "not needed: an update is one transaction that a shutdown waits for"),
+    (
+        "InstallOnShutdown",
+        "updates are installed in a maintenance window and with a lock slot, not at shutdown",
+    ),
+    ("SyslogEnable", JOURNAL_NOTE),
+    ("SyslogFacility", JOURNAL_NOTE),
+    ("LogDir", JOURNAL_NOTE),
+    ("LogFile", JOURNAL_NOTE),
+    ("Verbose", JOURNAL_NOTE),
+    ("Debug", JOURNAL_NOTE),
+    ("AutoFixInterruptedDpkg", "not needed: an interrupted dpkg is always finished first"),
+    ("Allow-downgrade", "an older version is never installed"),
+    (
+        "Allow-APT-Mark-Fallback",
+        "not needed: packages that apt cannot resolve are kept back, with the reason",
+    ),
+    ("IgnoreAppsRequireRestart", "services that use replaced files are restarted after the update"),
+    ("Keep-Debs-After-Install", "the earlier packages are kept until the update is confirmed"),
+    ("DevRelease", DEV_RELEASE_NOTE),
+    ("Postpone-For-Days", "a fleet can follow a canary instead (canary.follow, canary.soak)"),
+];
+
+/// The options that are on by default, and so are reported even if they are not set.
+const ENABLED_BY_DEFAULT: [&str; 1] = ["Remove-New-Unused-Dependencies"];
+
+/// Adds every option that no other module translates to the list of options that are not migrated.
+pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTranslation) {
+    for prefix in [PREFIX, LEGACY_PREFIX] {
+        for (name, value) in options.with_prefix(prefix) {
+            let short_name = name[prefix.len()..].split("::").next().unwrap_or_default();
+            if !TRANSLATED_OPTIONS.iter().any(|carried| carried.eq_ignore_ascii_case(short_name)) {
+                let name = name.trim_end_matches(':');
+                translation.unmigrated.push(UnmigratedOption::new(
+                    format!("{name} {value:?}"),
+                    note_for_option(short_name),
+                ));
+            }
+        }
+    }
+    for name in ENABLED_BY_DEFAULT {
+        if options.get_str(&format!("{PREFIX}{name}")).is_none() {
+            let option = format!("{PREFIX}{name} \"true\" (its default)");
+            translation.unmigrated.push(UnmigratedOption::new(option, note_for_option(name)));
+        }
+    }
+    let dpkg = options.list("DPkg::Options");
+    if dpkg.iter().any(|option| option.contains("confnew")) {
+        let why = "the administrator's configuration files are always kept";
+        translation.unmigrated.push(UnmigratedOption::new(
+            format!("DPkg::Options {}", super::translation::toml_array(&dpkg)),
+            why,
+        ));
+    }
+}
+
+fn note_for_option(name: &str) -> &'static str {
+    let known = OPTION_NOTES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+    known.map_or("unknown option", |(_, why)| *why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::translate_pairs;
+
+    #[test]
+    fn untranslated_options_are_reported_including_unknown_and_default_ones() {
+        let found = translate_pairs(&[
+            ("Unattended-Upgrade::Mail", "root"),
+            ("unattended-upgrade::minimalsteps", "true"),
+            ("Unattended-Upgrades::MinimalSteps", "true"),
+            ("Unattended-Upgrade::OnlyOnACPower", "false"),
+            ("Unattended-Upgrade::Dirs::Plugins::", "/opt"),
+            ("Unattended-Upgrade::Sender", ""),
+            ("DPkg::Options::", "--force-confnew"),
+            ("Unattended-Upgrade::Origins-Pattern::", "o=A"),
+        ]);
+        let left: Vec<String> =
+            found.unmigrated.iter().map(|left| format!("{}: {}", left.option, left.why)).collect();
+        for expected in [
+            "unattended-upgrade::minimalsteps \"true\": not needed",
+            "Unattended-Upgrades::MinimalSteps \"true\": not needed",
+            "Unattended-Upgrade::Dirs::Plugins \"/opt\": unknown option",
+            "Unattended-Upgrade::Remove-New-Unused-Dependencies \"true\" (its default): only old kernels",
+            "DPkg::Options [\"--force-confnew\"]: the administrator's",
+        ] {
+            let times = left.iter().filter(|left| left.starts_with(expected)).count();
+            assert_eq!(times, 1, "{expected} {left:#?}");
+        }
+        assert!(
+            !left.iter().any(|l| ["Mail", "Sender", "Origins", "OnlyOnAC"]
+                .iter()
+                .any(|name| l.contains(name))),
+            "{left:#?}"
+        );
+    }
+}

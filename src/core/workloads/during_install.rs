@@ -1,0 +1,329 @@
+//! Updates the workload record after packages have been installed, which can take minutes.
+//! Workloads that package scripts stopped in that time are restored later, while workloads that
+//! users stopped stay down.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use jiff::Timestamp;
+
+use super::{
+    boot::BootGraph,
+    owner::WorkloadStarter,
+    record::{
+        Engine, RecordedContainer, RecordedUnit, StoppedContainer, SystemdUnit, Units,
+        WorkloadRecord,
+    },
+    workload_state::ContainerMap,
+};
+
+/// The state, after package installation, of the recorded workloads that are no longer running.
+#[derive(Clone, Debug, Default)]
+pub struct PostInstallSnapshot {
+    /// The recorded units that are no longer running, and their dependencies.
+    pub units: Units,
+    /// The recorded containers that are no longer running but still exist.
+    pub containers: ContainerMap,
+    /// The container engines that were queried successfully.
+    pub queried_engines: BTreeSet<Engine>,
+    /// When the service of each container engine was started. Engines without a service are absent.
+    pub engine_start_times: BTreeMap<Engine, Timestamp>,
+    /// When the package database was last modified, or `None` if that cannot be determined.
+    pub last_package_change: Option<Timestamp>,
+}
+
+impl WorkloadRecord {
+    /// Removes from the record the workloads that users stopped, or that exited on their own, since
+    /// the record was taken. A workload stays in the record if it is unclear who stopped it.
+    #[must_use]
+    pub fn without_manually_stopped(
+        mut self,
+        now: &Self,
+        snapshot: &PostInstallSnapshot,
+        boot: &BootGraph,
+    ) -> Self {
+        let taken = self.taken;
+        let mut dropped_units = BTreeSet::new();
+        self.units.retain(|unit| {
+            let runs = now.units.iter().any(|other| other.name == unit.name);
+            let stays = runs || !snapshot.should_unit_stay_down(unit, boot, taken);
+            if !stays {
+                dropped_units.insert(unit.name.clone());
+            }
+            stays
+        });
+        let (kept, ended) = self.containers.into_iter().partition(|recorded| {
+            let same = |other: &RecordedContainer| {
+                (other.engine, &other.name) == (recorded.engine, &recorded.name)
+            };
+            now.containers.iter().any(same)
+                || match &recorded.unit {
+                    Some(unit) => !dropped_units.contains(unit),
+                    None => !snapshot.should_container_stay_down(recorded, taken),
+                }
+        });
+        self.containers = kept;
+        let ended: Vec<RecordedContainer> = ended;
+        let ended =
+            ended.into_iter().map(|own| StoppedContainer { engine: own.engine, name: own.name });
+        self.stopped.extend(ended.filter(|own| now.stopped.contains(own)));
+        Self { refreshed: true, ..self }
+    }
+
+    /// Removes the containers that were stopped in the record `before` and run now only because
+    /// their engine was restarted. `self` is the record of the currently running workloads.
+    #[must_use]
+    pub fn without_containers_revived_by_engine(
+        mut self,
+        before: &Self,
+        snapshot: &PostInstallSnapshot,
+    ) -> Self {
+        self.containers.retain(|own| {
+            let stopped =
+                |was: &StoppedContainer| (was.engine, &was.name) == (own.engine, &own.name);
+            let engine_restarted_at =
+                snapshot.engine_start_times.get(&own.engine).filter(|at| **at > before.taken);
+            // Docker's service becomes active only after Docker has started its containers.
+            let by_engine =
+                engine_restarted_at.zip(own.started).is_some_and(|(engine, own)| own <= *engine);
+            !(by_engine && before.stopped.iter().any(stopped))
+        });
+        self
+    }
+}
+
+impl PostInstallSnapshot {
+    /// Returns whether a unit should stay down: a user stopped it or it exited on its own, and it
+    /// is not started at boot.
+    fn should_unit_stay_down(
+        &self,
+        recorded: &RecordedUnit,
+        boot: &BootGraph,
+        taken: Timestamp,
+    ) -> bool {
+        let Some(now) = self.units.get(&recorded.name) else { return false };
+        if now.load != "loaded" || now.active != "inactive" || boot.starts_at_boot(now) {
+            return false;
+        }
+        // Packages do not disable units that they still ship, so a user must have disabled this
+        // unit.
+        let disabled = recorded.starter == Some(WorkloadStarter::Boot);
+        disabled || !self.may_be_stopped_by_package(now, taken, &mut BTreeSet::new())
+    }
+
+    /// Returns whether the unit may have been stopped by its own package, or by the package of one
+    /// of its dependencies.
+    fn may_be_stopped_by_package<'a>(
+        &'a self,
+        unit: &'a SystemdUnit,
+        taken: Timestamp,
+        visited: &mut BTreeSet<&'a str>,
+    ) -> bool {
+        if !visited.insert(&unit.name) {
+            return false;
+        }
+        let while_installed = unit.since.is_none_or(|at| {
+            at > taken && self.last_package_change.is_none_or(|installed| at <= installed)
+        });
+        let needed = unit.requires.iter().filter_map(|name| self.units.get(name));
+        (while_installed && is_packaged_unit_file(&unit.file))
+            || needed.into_iter().any(|other| self.may_be_stopped_by_package(other, taken, visited))
+    }
+
+    /// Returns whether a container should stay down: a user stopped or removed it, or it ran to
+    /// completion, while its engine was running.
+    fn should_container_stay_down(&self, recorded: &RecordedContainer, taken: Timestamp) -> bool {
+        if !self.queried_engines.contains(&recorded.engine) {
+            return false;
+        }
+        let Some(now) = self.containers.get(&(recorded.engine, recorded.name.clone())) else {
+            // Engines remove only `--rm` containers automatically, so a user removed any other.
+            return !recorded.removes_itself;
+        };
+        let begun =
+            self.engine_start_times.get(&recorded.engine).copied().unwrap_or(taken).max(taken);
+        let ended = now.finished.is_some_and(|at| at > begun);
+        // The container exited successfully or was stopped by a signal.
+        let is_clean_exit = now.exit_code == 0 || now.exit_code > 128;
+        ended && is_clean_exit && !now.restarting && now.status != "paused"
+    }
+}
+
+/// Returns whether a unit file is in a directory that packages install to. Only the package that
+/// ships a unit knows about it and may stop it.
+fn is_packaged_unit_file(file: &str) -> bool {
+    let file = Path::new(file);
+    let below = |dir| file.starts_with(dir);
+    (below("/usr") && !below("/usr/local")) || below("/lib") || below("/etc/init.d")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workloads::{
+        container::{Container, RestartPolicy, testing::running_container},
+        unit::testing::{running_service, to_strings},
+    };
+
+    const LOCAL_UNIT_FILE: &str = "/etc/systemd/system/own.service";
+    const PACKAGED_UNIT_FILE: &str = "/usr/lib/systemd/system/own.service";
+
+    fn at(second: i64) -> Option<Timestamp> {
+        Timestamp::from_second(second).ok()
+    }
+
+    fn record(units: &Units, containers: &[Container], boot: &BootGraph) -> WorkloadRecord {
+        WorkloadRecord::new(String::new(), at(100).unwrap(), units, containers).with_starters(boot)
+    }
+
+    fn units(all: &[&SystemdUnit]) -> Units {
+        all.iter().map(|unit| (unit.name.clone(), (*unit).clone())).collect()
+    }
+
+    /// The record is taken at second 100, and packages are installed until second 200.
+    #[test]
+    fn unit_stopped_by_a_user_stays_down_but_unit_stopped_by_a_package_is_restored() {
+        let stopped = |file: &str, second: i64| SystemdUnit {
+            active: "inactive".to_owned(),
+            sub: "dead".to_owned(),
+            wanted_by: Vec::new(),
+            file: file.to_owned(),
+            since: at(second),
+            ..running_service("own.service")
+        };
+        let enabled = |unit: SystemdUnit| SystemdUnit {
+            wanted_by: to_strings(&["multi-user.target"]),
+            ..unit
+        };
+        let failed = SystemdUnit { active: "failed".to_owned(), ..stopped(LOCAL_UNIT_FILE, 150) };
+        let with_docker = SystemdUnit {
+            requires: to_strings(&["docker.service"]),
+            ..stopped(LOCAL_UNIT_FILE, 150)
+        };
+        let docker =
+            |second| SystemdUnit { since: at(second), ..running_service("docker.service") };
+        // (current unit, its dependency, was enabled before, is restored)
+        for (now, needed, was_enabled, restored) in [
+            (stopped(LOCAL_UNIT_FILE, 150), docker(1), false, false),
+            (stopped(PACKAGED_UNIT_FILE, 150), docker(1), false, true),
+            // A stop before or after the package installation can only come from a user.
+            (stopped(PACKAGED_UNIT_FILE, 250), docker(1), false, false),
+            (with_docker.clone(), docker(1), false, false),
+            (with_docker.clone(), docker(149), false, true),
+            (failed, docker(1), false, true),
+            (enabled(stopped(LOCAL_UNIT_FILE, 150)), docker(1), true, true),
+            // The unit was disabled after the record was taken.
+            (stopped(PACKAGED_UNIT_FILE, 150), docker(1), true, false),
+            // A unit whose file is gone stays in the record. The health check deals with it later.
+            (
+                SystemdUnit { load: "not-found".to_owned(), ..stopped(LOCAL_UNIT_FILE, 150) },
+                docker(1),
+                true,
+                true,
+            ),
+        ] {
+            let by = if was_enabled { to_strings(&["multi-user.target"]) } else { Vec::new() };
+            let before = SystemdUnit {
+                wanted_by: by,
+                file: now.file.clone(),
+                ..running_service("own.service")
+            };
+            let boot = BootGraph {
+                units: units(&[&before]),
+                default_target: "multi-user.target".to_owned(),
+                ..BootGraph::default()
+            };
+            let record = record(&boot.units, &[], &boot);
+            let seen = PostInstallSnapshot {
+                units: units(&[&now, &needed]),
+                last_package_change: at(200),
+                ..PostInstallSnapshot::default()
+            };
+            let boot = BootGraph { units: Units::new(), ..boot };
+            let nothing = WorkloadRecord { units: Vec::new(), ..record.clone() };
+            let updated = record.without_manually_stopped(&nothing, &seen, &boot);
+            assert_eq!(!updated.units.is_empty(), restored, "{now:?} {needed:?}");
+            assert!(updated.refreshed);
+        }
+    }
+
+    #[test]
+    fn container_stopped_by_a_user_stays_down_but_one_stopped_with_its_engine_is_restored() {
+        let before = Container { policy: RestartPolicy::Always, ..running_container("shop") };
+        let ended = |second, code| Container {
+            running: false,
+            status: "exited".to_owned(),
+            finished: at(second),
+            exit_code: code,
+            ..before.clone()
+        };
+        // (current container, start time of its engine, is restored)
+        for (now, engine, restored) in [
+            (Some(ended(150, 137)), 1, false),
+            (Some(ended(150, 0)), 1, false),
+            // The container crashed, possibly because of the installed packages.
+            (Some(ended(150, 1)), 1, true),
+            (Some(ended(150, 137)), 160, true),
+            (Some(ended(170, 137)), 160, false),
+            (None, 1, false),
+        ] {
+            let record =
+                record(&Units::new(), std::slice::from_ref(&before), &BootGraph::default());
+            let stopped = now
+                .iter()
+                .map(|_| StoppedContainer { engine: Engine::Docker, name: "shop".to_owned() });
+            let nothing = WorkloadRecord { containers: Vec::new(), ..record.clone() };
+            let nothing = nothing.with_stopped(stopped.collect());
+            let existing = now.iter().map(|now| ((now.engine, now.name.clone()), now.clone()));
+            let seen = PostInstallSnapshot {
+                containers: existing.collect(),
+                queried_engines: BTreeSet::from([Engine::Docker]),
+                engine_start_times: BTreeMap::from([(Engine::Docker, at(engine).unwrap())]),
+                ..PostInstallSnapshot::default()
+            };
+            let unreachable =
+                PostInstallSnapshot { queried_engines: BTreeSet::new(), ..seen.clone() };
+            let unknown = record.clone().without_manually_stopped(
+                &nothing,
+                &unreachable,
+                &BootGraph::default(),
+            );
+            assert_eq!(
+                unknown.containers.len(),
+                1,
+                "the container stays in the record if its engine does not respond"
+            );
+            let updated = record.without_manually_stopped(&nothing, &seen, &BootGraph::default());
+            assert_eq!(!updated.containers.is_empty(), restored, "{now:?} {engine}");
+            // The container is recorded as stopped, to detect later whether its engine starts it
+            // anyway.
+            assert_eq!(
+                updated.stopped.len(),
+                usize::from(!restored && now.is_some()),
+                "{now:?} {engine}"
+            );
+        }
+    }
+
+    #[test]
+    fn container_revived_by_an_engine_restart_still_counts_as_stopped() {
+        let shop = |second| Container { started: at(second), ..running_container("shop") };
+        let stopped = vec![StoppedContainer { engine: Engine::Docker, name: "shop".to_owned() }];
+        let before = record(&Units::new(), &[], &BootGraph::default()).with_stopped(stopped);
+        for (engine, started, by_hand) in [(1, 150, true), (150, 149, false), (150, 170, true)] {
+            let now = record(&Units::new(), &[shop(started)], &BootGraph::default());
+            let engines = BTreeMap::from([(Engine::Docker, at(engine).unwrap())]);
+            let seen = PostInstallSnapshot {
+                engine_start_times: engines,
+                ..PostInstallSnapshot::default()
+            };
+            let record = before
+                .clone()
+                .with_newly_started(now.without_containers_revived_by_engine(&before, &seen));
+            assert_eq!(record.stopped.is_empty(), by_hand, "{engine} {started}");
+            assert_eq!(record.containers.len(), usize::from(by_hand), "{engine} {started}");
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Fetches a channel from its mirrors into the spool directory, where the executor reads it and
+//! verifies it again.
+
+use std::path::Path;
+
+use lockkeeper_channel::{
+    ChannelError, ChannelErrorKind,
+    check::{ChannelCheck, check_channel},
+    client::ChannelClient,
+};
+use lockkeeper_config::settings::ChannelSettings;
+use lockkeeper_core::{
+    channel::{choose::ChannelNode, index::ChunkIndex},
+    packages::plan::SystemImage,
+};
+use lockkeeper_host::clock;
+use tracing::debug;
+use url::Url;
+
+use super::{
+    DownloadError,
+    remote::{DownloadOptions, MirrorTransport},
+    spool::Spool,
+};
+
+/// Fetches the channel and the release chosen for `node` into the spool below `dir`. A failed fetch
+/// leaves the spool unchanged.
+///
+/// # Errors
+/// If no mirror has a valid channel, returns the error of the first attempt.
+pub async fn fetch_channel(
+    dir: &Path,
+    channel: &ChannelSettings,
+    options: &DownloadOptions,
+    node: &ChannelNode,
+) -> Result<ChannelCheck, DownloadError> {
+    let client = ChannelClient::new(&channel.root, &dir.join("seen"));
+    let mut first_error = None;
+    for urls in mirror_rotations(&channel.urls) {
+        let remote = MirrorTransport::new(&urls, channel.ca_file.as_deref(), options.clone())?;
+        let mut spool = Spool::new(&dir.join("spool"), remote);
+        let mut result =
+            check_channel(&client, spool.clone(), &channel.name, node, clock::wall()).await;
+        if let Err(error) = &result
+            && spool.has_cache_hits()
+            && may_be_caused_by_spool(error.kind)
+        {
+            debug!("retrying without the cached channel files: {error}");
+            spool = spool.without_cache();
+            result =
+                check_channel(&client, spool.clone(), &channel.name, node, clock::wall()).await;
+        }
+        match result {
+            Ok(check) => {
+                spool
+                    .save_and_prune()
+                    .map_err(|error| DownloadError::Spool(dir.to_owned(), error))?;
+                return Ok(check);
+            }
+            Err(error) => first_error = Some(continue_with_next_mirror(first_error, error)?),
+        }
+    }
+    Err(first_error.map_or(DownloadError::NoMirror, DownloadError::Channel))
+}
+
+/// Adds a system image's chunk index to the spool. Returns the index and the path of the image's
+/// data file in the channel.
+///
+/// # Errors
+/// If no mirror has a valid index, returns the error of the first attempt.
+pub async fn fetch_image_index(
+    dir: &Path,
+    channel: &ChannelSettings,
+    options: &DownloadOptions,
+    image: &SystemImage,
+) -> Result<(ChunkIndex, String), DownloadError> {
+    let client = ChannelClient::new(&channel.root, &dir.join("seen"));
+    let mut first_error = None;
+    for urls in mirror_rotations(&channel.urls) {
+        let remote = MirrorTransport::new(&urls, channel.ca_file.as_deref(), options.clone())?;
+        let spool = Spool::new(&dir.join("spool"), remote);
+        let read = async {
+            let verified = client.open(spool.clone()).await?;
+            // Fetch the listing too: the spool must keep everything that the executor has not read
+            // yet.
+            verified.listing(&channel.name).await?;
+            Ok((verified.index(image).await?, verified.data_path(image)?))
+        };
+        match read.await {
+            Ok(read) => {
+                spool.save().map_err(|error| DownloadError::Spool(dir.to_owned(), error))?;
+                return Ok(read);
+            }
+            Err(error) => first_error = Some(continue_with_next_mirror(first_error, error)?),
+        }
+    }
+    Err(first_error.map_or(DownloadError::NoMirror, DownloadError::Channel))
+}
+
+/// Returns each rotation of the mirror list, so that every mirror comes first once.
+fn mirror_rotations(urls: &[Url]) -> impl Iterator<Item = Vec<Url>> {
+    (0..urls.len()).map(|first| {
+        let mut urls = urls.to_vec();
+        urls.rotate_left(first);
+        urls
+    })
+}
+
+/// Decides whether to try the next mirror after `error`: `Ok` to continue, `Err` to stop. Both
+/// carry the first error that occurred.
+fn continue_with_next_mirror(
+    first_error: Option<ChannelError>,
+    error: ChannelError,
+) -> Result<ChannelError, DownloadError> {
+    let should_continue = may_be_caused_by_mirror(error.kind);
+    debug!("trying the next mirror first, if there is one: {error}");
+    let first_error = first_error.unwrap_or(error);
+    if should_continue { Ok(first_error) } else { Err(first_error.into()) }
+}
+
+/// Returns whether a stale, corrupt or malicious mirror could have caused the error. An invalid but
+/// correctly signed document is the channel's fault, and must not be bypassed with another mirror's
+/// older listing.
+const fn may_be_caused_by_mirror(kind: ChannelErrorKind) -> bool {
+    matches!(
+        kind,
+        ChannelErrorKind::Rollback
+            | ChannelErrorKind::Equivocation
+            | ChannelErrorKind::Expired
+            | ChannelErrorKind::InconsistentMetadata
+            | ChannelErrorKind::DigestMismatch
+            | ChannelErrorKind::MalformedMetadata
+            | ChannelErrorKind::TooShort
+            | ChannelErrorKind::TooLarge
+            | ChannelErrorKind::Signature
+    )
+}
+
+/// Returns whether a corrupt file in the local spool could have caused the error.
+const fn may_be_caused_by_spool(kind: ChannelErrorKind) -> bool {
+    matches!(
+        kind,
+        ChannelErrorKind::DigestMismatch
+            | ChannelErrorKind::MalformedMetadata
+            | ChannelErrorKind::TooShort
+            | ChannelErrorKind::TooLarge
+            | ChannelErrorKind::Signature
+    )
+}

@@ -1,0 +1,107 @@
+//! Takes a snapshot of the node's workloads: the current state of everything in the workload
+//! record, and of all failing units.
+
+use std::{collections::BTreeMap, path::Path};
+
+use lockkeeper_containers as containers;
+use lockkeeper_core::{
+    error::chain,
+    glob::any_matches,
+    workloads::{
+        nameless,
+        record::{RecordedContainer, Units, WorkloadRecord},
+        successor::find_successors,
+        workload_state::ObservedWorkloads,
+    },
+};
+use lockkeeper_host::clock;
+
+use super::{expected_stops, snapshot::WorkloadSnapshot};
+use crate::{context::ExecutorContext, error::WorkloadError};
+
+/// Returns the current state of the workloads in `record`. An unresponsive container engine is
+/// noted in the snapshot instead of causing an error.
+pub(crate) async fn observe_workloads(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) -> Result<WorkloadSnapshot, WorkloadError> {
+    let mut observed = ObservedWorkloads {
+        units: query_units(context, record).await?,
+        existing_unit_files: existing_unit_files(record),
+        observed_at: Some(clock::wall()),
+        start_errors: context.start_errors(),
+        ..ObservedWorkloads::default()
+    };
+    let mut clients = BTreeMap::new();
+    for (engine, client) in containers::connect_all(&record.engines(), &context.systemd).await {
+        match client {
+            Ok(client) => drop(clients.insert(engine, client)),
+            Err(why) => drop(observed.unreachable_engines.insert(engine, why)),
+        }
+    }
+    let mut running = Vec::new();
+    for (engine, client) in &clients {
+        let recorded = record.containers.iter().filter(|c| c.engine == *engine);
+        let names: Vec<&str> = recorded.map(|c| c.name.as_str()).collect();
+        match client.inspect_all(&names).await {
+            Ok(found) => {
+                let seen = found.into_iter().map(|now| ((*engine, now.name.clone()), now));
+                observed.containers.extend(seen);
+                let down = |own: &RecordedContainer| {
+                    let now = observed.containers.get(&(own.engine, own.name.clone()));
+                    own.unit.is_none() && !now.is_some_and(|now| now.running || now.restarting)
+                };
+                if record.containers.iter().any(|own| own.engine == *engine && down(own)) {
+                    match client.list_running().await {
+                        Ok(all) => running.extend(all),
+                        Err(error) => {
+                            drop(observed.unreachable_engines.insert(*engine, chain(&error)))
+                        }
+                    }
+                }
+            }
+            Err(error) => drop(observed.unreachable_engines.insert(*engine, chain(&error))),
+        }
+    }
+    observed.replacements =
+        nameless::find_unnamed_replacements(record, &observed.containers, &running);
+    observed.replacements.extend(find_successors(record, &observed.containers, &running));
+    Ok(WorkloadSnapshot { observed, clients })
+}
+
+/// Like [`observe_workloads`], but also determines which stopped workloads are legitimately down.
+pub(crate) async fn observe_with_stop_reasons(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) -> Result<WorkloadSnapshot, WorkloadError> {
+    let mut snapshot = observe_workloads(context, record).await?;
+    expected_stops::explain_stopped_workloads(context, record, &mut snapshot).await?;
+    Ok(snapshot)
+}
+
+/// Queries the recorded units, the units that trigger them, and all starting or failing units.
+async fn query_units(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) -> Result<Units, WorkloadError> {
+    let names: Vec<String> = record.units.iter().map(|u| u.name.clone()).collect();
+    let mut units = context.systemd.read_units(&names).await?;
+    let triggers: Vec<String> =
+        units.values().flat_map(|unit| unit.triggered_by.iter().cloned()).collect();
+    let triggers: Vec<String> = triggers.into_iter().filter(|t| !units.contains_key(t)).collect();
+    units.extend(context.systemd.read_units(&triggers).await?);
+    for mut others in
+        [context.systemd.transitioning_units().await?, context.systemd.failing_units().await?]
+    {
+        others.retain(|name, _| !any_matches(&context.ignore, name));
+        units.extend(others);
+    }
+    Ok(units)
+}
+
+/// Returns the recorded units' files that still exist. Mount units are skipped, because one file
+/// can define all of them.
+fn existing_unit_files(record: &WorkloadRecord) -> Vec<String> {
+    let own = record.units.iter().filter(|unit| unit.name.rsplit('.').next() != Some("mount"));
+    own.map(|unit| unit.file.clone()).filter(|file| Path::new(file).exists()).collect()
+}

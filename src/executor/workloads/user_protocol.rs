@@ -1,0 +1,61 @@
+//! The JSON request and response that the executor exchanges with a per-user helper process
+//! (`as_user`).
+
+use lockkeeper_core::workloads::{
+    cluster::ClusterManagers, outlook::RebootOutlook, record::WorkloadRecord,
+    rootless::WorkloadHealth,
+};
+use serde::{Deserialize, Serialize};
+
+/// A request from the executor to a per-user helper process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct UserHelperRequest {
+    pub task: UserHelperTask,
+    /// `workloads.ignore`: glob patterns of workloads that are neither restored nor verified.
+    pub ignore: Vec<String>,
+    /// Whether `workloads.resurrected` is set to `stop`.
+    pub stop_resurrected: bool,
+    /// `workloads.start_anyway`: glob patterns of workloads to start even if a cluster manager is
+    /// present.
+    pub start_anyway: Vec<String>,
+    /// The cluster managers that the executor detected on this machine.
+    pub managers: ClusterManagers,
+}
+
+/// The operation that a per-user helper performs on the user's rootless workloads.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum UserHelperTask {
+    /// List the user's running workloads.
+    Record,
+    /// Update the user's workload record with the workloads started and stopped since it was taken.
+    Renew {
+        record: Box<WorkloadRecord>,
+        /// Whether the machine is about to reboot.
+        leaving: bool,
+    },
+    /// Start the user's recorded workloads that are not running.
+    Restore {
+        record: Box<WorkloadRecord>,
+        /// How long to wait for systemd and the container engines to start workloads by themselves.
+        grace_secs: u64,
+    },
+    /// Compare the user's workloads with the record and report failures.
+    Verify { record: Box<WorkloadRecord> },
+    /// Predict what a reboot would do to the user's workloads.
+    Foresee,
+}
+
+/// The response of a per-user helper process to the executor.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum UserHelperResponse {
+    /// The new or updated record of the user's running workloads.
+    Recorded(Box<WorkloadRecord>),
+    /// The names of the workloads that the helper started.
+    Restored(Vec<String>),
+    /// The result of verifying the user's workloads.
+    Judged(WorkloadHealth),
+    /// The predicted effect of a reboot on the user's workloads.
+    Foreseen(Box<RebootOutlook>),
+    /// The helper failed with this error message.
+    Unable(String),
+}

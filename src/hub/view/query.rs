@@ -1,0 +1,72 @@
+//! The URL query of the web page: filter, sort order and page number. Links are relative, so the
+//! page works behind a proxy at any path.
+
+use std::collections::BTreeMap;
+
+use lockkeeper_core::fleet::select::{MachineSelection, SortOrder, UnknownSortOrder};
+use url::form_urlencoded::{Serializer, parse};
+
+const QUERY_KEYS: [&str; 6] = ["q", "verdict", "group", "sort", "page", "id"];
+
+/// An invalid value in the web page's URL query.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PageQueryError {
+    #[error(transparent)]
+    Sort(#[from] UnknownSortOrder),
+    #[error("page must be a number, starting at 1")]
+    Page,
+}
+
+/// The parsed URL query of a request for the web page.
+#[derive(Debug)]
+pub(super) struct PageQuery {
+    pub selection: MachineSelection,
+    /// The page number, starting at 1.
+    pub page: usize,
+    pairs: BTreeMap<String, String>,
+}
+
+impl PageQuery {
+    pub(super) fn parse(query: &str) -> Result<Self, PageQueryError> {
+        let pairs = parse(query.as_bytes()).into_owned();
+        let pairs: BTreeMap<_, _> = pairs
+            .filter(|(key, value)| QUERY_KEYS.contains(&key.as_str()) && !value.is_empty())
+            .collect();
+        let [name, verdict, group] =
+            ["q", "verdict", "group"].map(|key| pairs.get(key).cloned().unwrap_or_default());
+        let sort = pairs.get("sort").map_or(Ok(SortOrder::Name), |word| word.parse())?;
+        let page = pairs
+            .get("page")
+            .map_or(Some(1), |number| number.parse().ok())
+            .filter(|page| *page > 0);
+        let page = page.ok_or(PageQueryError::Page)?;
+        Ok(Self { selection: MachineSelection { verdict, group, name, sort }, page, pairs })
+    }
+
+    pub(super) fn get(&self, key: &str) -> &str {
+        self.pairs.get(key).map_or("", String::as_str)
+    }
+
+    pub(super) fn has_value(&self, key: &str, value: &str) -> bool {
+        self.get(key) == value
+    }
+
+    pub(super) fn sorts_by(&self, word: &str) -> bool {
+        word.parse() == Ok(self.selection.sort)
+    }
+
+    /// Returns a link to the first page of the machine list, with one query parameter changed.
+    pub(super) fn link_with(&self, key: &str, value: &str) -> String {
+        let others =
+            self.pairs.iter().filter(|(other, _)| ![key, "page", "id"].contains(&other.as_str()));
+        format!(
+            "./?{}#machines",
+            Serializer::new(String::new()).extend_pairs(others).append_pair(key, value).finish()
+        )
+    }
+}
+
+/// Returns a relative link to a machine's detail page.
+pub(super) fn machine_link(node: &str) -> String {
+    format!("machine?{}", Serializer::new(String::new()).append_pair("id", node).finish())
+}

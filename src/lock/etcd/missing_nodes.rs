@@ -1,0 +1,184 @@
+//! Detects nodes that have stopped sending heartbeats, frees their lock slots, and removes their
+//! records from etcd.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp};
+use lockkeeper_core::{
+    cycle::state::{DOWN, IN_SERVICE},
+    fleet::missing::{MissingMachines, Silence},
+    lock::{
+        history::{HistoryAction, HistoryEntry},
+        semaphore::GroupSemaphore,
+    },
+};
+use lockkeeper_host::clock;
+use tokio::time::sleep;
+
+use super::{
+    EditOutcome, EtcdStore, MAX_GROUPS_PER_TXN, PAGE_SIZE, client::CallKind, value::encode,
+};
+use crate::{error::StoreError, stored::parse_versioned};
+
+/// The time that load balancers get to notice that a node is down, before its keys are deleted.
+const BALANCER_NOTICE_DELAY: Duration = Duration::from_secs(1);
+
+impl EtcdStore {
+    pub(crate) async fn scan_missing_nodes(
+        &self,
+        interval: Duration,
+    ) -> Result<Option<MissingMachines>, StoreError> {
+        let marker = self.keys.recent_scan_marker();
+        let count = GetOptions::new().with_count_only();
+        if self.pool.get(&marker, count).await?.count() > 0 {
+            return Ok(None);
+        }
+        let lease = PutOptions::new().with_lease(self.pool.grant_lease(interval).await?);
+        let no_recent_scan = Compare::create_revision(marker.as_str(), CompareOp::Equal, 0);
+        let claim_scan =
+            Txn::new().when([no_recent_scan]).and_then([TxnOp::put(marker, "", Some(lease))]);
+        if !self.pool.txn(CallKind::Write, claim_scan).await?.succeeded() {
+            return Ok(None);
+        }
+        // Read the records before the heartbeats: a node that reports in between gets a new
+        // revision, which distinguishes it from a missing node.
+        let (prefix, keys) = (self.keys.nodes_prefix(), GetOptions::new().with_keys_only());
+        let records = self.pool.get_prefix(&prefix, PAGE_SIZE, keys).await?;
+        let alive = self.alive_nodes().await?;
+        let missing_node = |kv: &KeyValue| {
+            let key = String::from_utf8_lossy(kv.key()).into_owned();
+            let node = key.strip_prefix(&prefix).unwrap_or(&key).to_owned();
+            (!alive.contains(&node)).then_some((node, kv.mod_revision()))
+        };
+        let missing: BTreeMap<String, i64> = records.iter().filter_map(missing_node).collect();
+
+        let key = self.keys.missing_nodes();
+        let found = self.pool.get(&key, GetOptions::new()).await?;
+        let (before, revision) = match found.kvs().first() {
+            Some(kv) => (parse_versioned::<MissingMachines>(kv.value(), &key)?, kv.mod_revision()),
+            None => (MissingMachines::default(), 0),
+        };
+        let missed = before.after_scan(missing, interval);
+        let unchanged = Compare::mod_revision(key.as_str(), CompareOp::Equal, revision);
+        let put = TxnOp::put(key, encode(&missed)?, None);
+        let written =
+            self.pool.txn(CallKind::Write, Txn::new().when([unchanged]).and_then([put])).await?;
+        Ok(written.succeeded().then_some(missed))
+    }
+
+    pub(crate) async fn free_missing_node_slots(
+        &self,
+        groups: &[String],
+        node: &str,
+        silence: &Silence,
+        (by, reason): (&str, &str),
+    ) -> Result<bool, StoreError> {
+        let free = |slots: &GroupSemaphore| {
+            let entry = |name: &str| HistoryEntry {
+                at: clock::wall(),
+                action: HistoryAction::UnlockedByForce,
+                node: node.to_owned(),
+                name: name.to_owned(),
+                by: by.to_owned(),
+                reason: reason.to_owned(),
+                release: None,
+            };
+            Ok(slots.holder(node).map(|holder| (slots.without_holder(node), entry(&holder.name))))
+        };
+        let mut snapshot = self.read_semaphores(groups).await?;
+        snapshot.extra_guards = self.still_missing_guards(node, silence.revision).into();
+        Ok(matches!(self.try_edit_semaphores(&snapshot, free, None).await?, EditOutcome::Written))
+    }
+
+    pub(crate) async fn forget_missing_node(
+        &self,
+        node: &str,
+        silence: &Silence,
+    ) -> Result<bool, StoreError> {
+        let service = self.keys.service(node);
+        let still_missing = self.still_missing_guards(node, silence.revision);
+        let is_down = Compare::value(service.as_str(), CompareOp::Equal, DOWN);
+        let node_keys =
+            [self.keys.node(node), service.clone(), self.keys.address(node), self.keys.name(node)];
+        let mark_down =
+            Txn::new().when(still_missing.clone()).and_then([TxnOp::put(service, DOWN, None)]);
+        let forget = Txn::new()
+            .when(still_missing.into_iter().chain([is_down]).collect::<Vec<_>>())
+            .and_then(node_keys.map(|key| TxnOp::delete(key, None)))
+            .or_else([TxnOp::txn(mark_down)]);
+        if !self.pool.txn(CallKind::Write, forget).await?.succeeded() {
+            return Ok(false);
+        }
+        // Also delete the package lists that the node published as a canary.
+        for groups in self.groups().await?.chunks(MAX_GROUPS_PER_TXN) {
+            let verified = groups.iter().map(|group| self.keys.verified(group, node));
+            let deletes: Vec<_> = verified.map(|key| TxnOp::delete(key, None)).collect();
+            self.pool.txn(CallKind::Write, Txn::new().and_then(deletes)).await?;
+        }
+        Ok(true)
+    }
+
+    pub(crate) async fn forget_missing_node_now(
+        &self,
+        node: &str,
+        silence: &Silence,
+    ) -> Result<bool, StoreError> {
+        if self.forget_missing_node(node, silence).await? {
+            return Ok(true);
+        }
+        sleep(BALANCER_NOTICE_DELAY).await;
+        self.forget_missing_node(node, silence).await
+    }
+
+    pub(crate) async fn deregister_node(&self, node: &str) -> Result<(), StoreError> {
+        let alive = TxnOp::delete(self.keys.alive(node), None);
+        self.pool.txn(CallKind::Write, Txn::new().and_then([alive])).await?;
+        loop {
+            let key = self.keys.node(node);
+            let found = self.pool.get(&key, GetOptions::new().with_keys_only()).await?;
+            let Some(revision) = found.kvs().first().map(KeyValue::mod_revision) else {
+                return Ok(());
+            };
+            if self.forget_missing_node_now(node, &Silence { revision, secs: 0 }).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Marks other node ids with the same host name and address, and no heartbeat, as down. They
+    /// belong to an earlier installation of this machine, to which load balancers would otherwise
+    /// keep sending requests.
+    pub(super) async fn mark_former_ids_down(
+        &self,
+        node: &str,
+        name: &str,
+        address: &str,
+    ) -> Result<(), StoreError> {
+        let prefix = self.keys.addresses_prefix();
+        let all = self.pool.get_prefix(&prefix, PAGE_SIZE, GetOptions::new()).await?;
+        let same_address = all.iter().filter(|kv| kv.value() == address.as_bytes());
+        for key in same_address.map(|kv| String::from_utf8_lossy(kv.key())) {
+            let Some(other) = key.strip_prefix(&prefix).filter(|other| *other != node) else {
+                continue;
+            };
+            let service = self.keys.service(other);
+            let former = [
+                Compare::value(self.keys.name(other), CompareOp::Equal, name),
+                Compare::value(service.as_str(), CompareOp::Equal, IN_SERVICE),
+                Compare::create_revision(self.keys.alive(other), CompareOp::Equal, 0),
+            ];
+            let down = Txn::new().when(former).and_then([TxnOp::put(service, DOWN, None)]);
+            self.pool.txn(CallKind::Write, down).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns transaction guards which check that the node's record is still at `revision` and
+    /// that the node has no heartbeat.
+    fn still_missing_guards(&self, node: &str, revision: i64) -> [Compare; 2] {
+        [
+            Compare::mod_revision(self.keys.node(node), CompareOp::Equal, revision),
+            Compare::create_revision(self.keys.alive(node), CompareOp::Equal, 0),
+        ]
+    }
+}

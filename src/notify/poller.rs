@@ -1,0 +1,98 @@
+//! Polls the fleet for the notification sender. It reads the locks often, and all node records only
+//! if a notification may be due.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use lockkeeper_core::{
+    fleet::{messages::outbox::Outbox, overview::Fleet},
+    lock::{overdue::OverdueTracker, semaphore::GroupViews},
+};
+use lockkeeper_lock::{SlotStore, StoreError};
+use tokio::time::Instant;
+
+/// Interval between reads of all node records while the halts and overdue holders are unchanged.
+const FULL_READ_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Polls the lock store, and remembers enough of the last poll to detect changes.
+#[derive(Default)]
+pub(super) struct FleetPoller {
+    overdue: OverdueTracker,
+    /// The halts and overdue holders at the last full read of the fleet, and when the next full
+    /// read is due regardless.
+    last_full_read: Option<(Vec<(String, Timestamp)>, Instant)>,
+    /// For a machine that reports only on itself: the end time of its last rolled-back cycle, set
+    /// once no halt by this machine remains.
+    resolved_rollback: Option<Timestamp>,
+}
+
+impl FleetPoller {
+    /// Returns the fleet if it should be evaluated again: its halts or overdue holders have
+    /// changed, or a full read is due.
+    pub(super) async fn poll_fleet(
+        &mut self,
+        store: &SlotStore,
+        by: &str,
+        outbox: &Outbox,
+    ) -> Result<Option<Fleet>, StoreError> {
+        let mut views = store.view_all_groups().await?;
+        store.mark_overdue(&mut views, &mut self.overdue, by).await?;
+        let unchanged = self
+            .last_full_read
+            .as_ref()
+            .filter(|(known, _)| *known == halts_and_overdue_holders(&views, outbox));
+        if unchanged.is_some_and(|(_, due)| Instant::now() < *due) {
+            return Ok(None);
+        }
+        // Node records may lag behind the lock, so after a change, read everything again at the
+        // next poll.
+        let pause = if unchanged.is_some() { FULL_READ_INTERVAL } else { Duration::ZERO };
+        let fleet = store.fleet().await?;
+        self.last_full_read =
+            Some((halts_and_overdue_holders(&fleet.groups, outbox), Instant::now() + pause));
+        Ok(Some(fleet))
+    }
+
+    /// Returns the one-machine fleet of a client whose FleetLock server sends no notifications.
+    /// Such a client reports on itself and on any halt that it has caused. It skips the request to
+    /// the server while it is idle or queued with no unresolved rollback.
+    pub(super) async fn poll_own_machine(
+        &mut self,
+        store: &SlotStore,
+        mut own: Fleet,
+    ) -> Result<Fleet, StoreError> {
+        let Some(machine) = own.machines.values().next() else { return Ok(own) };
+        let cycle = machine.report().and_then(|report| report.last_cycle.as_ref());
+        let rolled_back_at = cycle.filter(|cycle| cycle.rolled_back).map(|cycle| cycle.at);
+        if !["steady", "queued"].contains(&machine.record.phase.as_str())
+            || rolled_back_at != self.resolved_rollback
+        {
+            own.groups = Box::pin(store.view(machine.groups())).await?;
+            own.groups.retain(|_, view| {
+                view.slots.holders.clear();
+                view.slots = view.slots.retain_halts(|halt| halt.by == machine.record.name);
+                view.slots.halt.is_some()
+            });
+            if own.groups.is_empty() {
+                self.resolved_rollback = rolled_back_at;
+            }
+        }
+        Ok(own)
+    }
+}
+
+fn halts_and_overdue_holders(views: &GroupViews, outbox: &Outbox) -> Vec<(String, Timestamp)> {
+    let mut alarms = Vec::new();
+    for (group, view) in views {
+        alarms.extend(view.slots.halt.iter().map(|halt| (group.clone(), halt.since)));
+        // A machine that returns may take a new slot at once, and counts as back only when it has
+        // released that slot too.
+        let overdue = view
+            .slots
+            .holders
+            .iter()
+            .filter(|holder| holder.overdue || outbox.is_reported_overdue(&holder.node));
+        alarms.extend(overdue.map(|holder| (holder.node.clone(), holder.since)));
+    }
+    alarms
+}

@@ -1,0 +1,185 @@
+//! Restores the files that many packages share: dpkg's databases, debconf's answers, users and groups.
+
+use std::{collections::BTreeSet, path::Path};
+
+use super::{
+    accounts::{self, UnixAccount},
+    changes::FileChange,
+    copies,
+    database::{self, without_architecture},
+    history::FileHistory,
+    manifest::{FileEntries, FileEntry},
+    records::{
+        DIVERSIONS_PATH, EXTENDED_STATES_PATH, FileRecords, RecordFormat, RecordKey,
+        STATOVERRIDE_PATH, STATUS_PATH,
+    },
+    root::{SystemRoot, ignore_not_found},
+    target::RestoreTargets,
+};
+use crate::PackageError;
+
+/// Computes the changes that one restore pass makes to shared files.
+pub(crate) struct SharedFileMerger<'a> {
+    pub root: &'a mut SystemRoot,
+    pub rollback_dir: &'a Path,
+    pub history: &'a FileHistory,
+    pub targets: &'a RestoreTargets<'a>,
+    /// The added users that the rollback keeps. `kept_groups` holds the added groups.
+    pub kept_users: Vec<UnixAccount>,
+    pub kept_groups: Vec<UnixAccount>,
+}
+
+impl SharedFileMerger<'_> {
+    fn read_current(&mut self, path: &str) -> Result<Vec<u8>, PackageError> {
+        self.root.read(path).map_err(PackageError::io("read", path))
+    }
+
+    fn read_saved(&self, files: &FileEntries, path: &str) -> Result<Vec<u8>, PackageError> {
+        copies::read_copy(self.rollback_dir, files, path)
+    }
+
+    /// Finds the added users and groups that are in use, and that the rollback must keep.
+    /// lockkeeper's `state_dir` is not searched.
+    pub(crate) fn find_used_accounts(&mut self, state_dir: &Path) -> Result<(), PackageError> {
+        let mut added = |path: &str| -> Result<Vec<UnixAccount>, PackageError> {
+            Ok(accounts::find_added_accounts(
+                &self.read_saved(&self.history.before.files, path)?,
+                &self.read_current(path)?,
+            ))
+        };
+        let (mut users, mut groups) = (added("/etc/passwd")?, added("/etc/group")?);
+        if !users.is_empty() || !groups.is_empty() {
+            let overrides = self.merged_content(STATOVERRIDE_PATH, RecordFormat::PathLast)?;
+            let overrides = String::from_utf8_lossy(&overrides);
+            accounts::retain_used(
+                (self.root.path(), state_dir),
+                &overrides,
+                &mut users,
+                &mut groups,
+            );
+        }
+        (self.kept_users, self.kept_groups) = (users, groups);
+        Ok(())
+    }
+
+    /// Returns a note for each account that the update has added and the rollback keeps.
+    pub fn notes(&self) -> Result<Vec<String>, PackageError> {
+        let mut notes = Vec::new();
+        for (kind, path, kept) in
+            [("user", "/etc/passwd", &self.kept_users), ("group", "/etc/group", &self.kept_groups)]
+        {
+            let after = self.read_saved(&self.history.after.files, path)?;
+            let after = FileRecords::parse(RecordFormat::Accounts, &after);
+            let by_update =
+                kept.iter().filter(|account| after.get(&(account.name.clone(), 0)).is_some());
+            notes.extend(by_update.map(|account| {
+                format!("the new {kind} {} may own files, and stays", account.name)
+            }));
+        }
+        Ok(notes)
+    }
+
+    /// Returns the change that restores a shared file, or `None` if the file needs no change.
+    pub fn compute_change(
+        &mut self,
+        path: &str,
+        format: RecordFormat,
+        now: Option<&FileEntry>,
+    ) -> Result<Option<FileChange>, PackageError> {
+        let before = self.history.before.files.get(path);
+        let exact = FileChange::between(self.root, path, now, before.cloned());
+        if exact.is_none() {
+            return Ok(None);
+        }
+        let merged = self.merged_content(path, format)?;
+        if merged == self.read_saved(&self.history.before.files, path)?
+            && !self.history.has_external_access_change(path)
+        {
+            return Ok(exact);
+        }
+        if merged == self.read_current(path)? {
+            return Ok(None);
+        }
+        Ok(now.or(before).map(|entry| FileChange::with_content(path, now, entry.clone(), merged)))
+    }
+
+    fn merged_content(
+        &mut self,
+        path: &str,
+        format: RecordFormat,
+    ) -> Result<Vec<u8>, PackageError> {
+        let now = self.read_current(path)?;
+        let FileHistory { before, after, start, .. } = self.history;
+        let [before, after, start] =
+            [before, after, start].map(|at| self.read_saved(&at.files, path));
+        let contents = [before?, after?, start?, now];
+        let [before, after, start, now] =
+            contents.each_ref().map(|content| FileRecords::parse(format, content));
+        let is_known = !self.history.is_changed_during_interruption(path);
+        let is_untouched = |key: &RecordKey| is_known && after.get(key) == start.get(key);
+        let names = |accounts: &'_ [UnixAccount]| -> BTreeSet<String> {
+            accounts.iter().map(|account| account.name.clone()).collect()
+        };
+        let (users, groups) = (names(&self.kept_users), names(&self.kept_groups));
+        let targets = self.targets;
+        // Keep the new triggers, diversions and debconf questions of packages that are not rolled
+        // back, such as the running kernel.
+        let belongs_to_skipped = |key: &RecordKey| {
+            let record = String::from_utf8_lossy(now.get(key).unwrap_or_default());
+            before.get(key).is_none()
+                && record.split([' ', '\n', ',', ':', '/']).any(|word| targets.is_skipped(word))
+        };
+        Ok(now.merge(&before, |key| {
+            let package = without_architecture(&key.0);
+            match path {
+                STATUS_PATH => {
+                    targets.is_record_restored(package)
+                        && (targets.is_in_plan(package) || is_untouched(key))
+                }
+                EXTENDED_STATES_PATH => !targets.is_skipped(package) && is_untouched(key),
+                // Keep existing accounts' current passwords, which may have been changed during the
+                // installation.
+                "/etc/shadow" if before.get(key).is_some() && now.get(key).is_some() => false,
+                "/etc/group" | "/etc/gshadow" => !groups.contains(&key.0) && is_untouched(key),
+                _ if format == RecordFormat::Accounts => {
+                    !users.contains(&key.0) && is_untouched(key)
+                }
+                _ => is_untouched(key) && !belongs_to_skipped(key),
+            }
+        }))
+    }
+
+    /// Moves diverted files back to their original paths if the rollback removes their diversion,
+    /// as `dpkg-divert --rename` would.
+    pub(crate) fn revert_diversion_renames(&mut self) -> Result<(), PackageError> {
+        let kept = database::parse_diversions(
+            &self.merged_content(DIVERSIONS_PATH, RecordFormat::Diversions)?,
+        );
+        for (from, diversion) in database::parse_diversions(&self.read_current(DIVERSIONS_PATH)?) {
+            if kept.contains_key(&from) {
+                continue;
+            }
+            let (from, to) =
+                (self.root.resolve_directory(&from), self.root.resolve_directory(&diversion.to));
+            let before = &self.history.before.files;
+            let mut move_back = || {
+                if before.contains_key(&to) || self.root.entry(&to)?.is_none() {
+                    return Ok(());
+                }
+                // Move the file back only if the original path is missing, or has already been
+                // restored with the same content.
+                let is_free = match before.get(&from).and_then(|entry| entry.copy.as_ref()) {
+                    _ if self.root.entry(&from)?.is_none() => true,
+                    Some(copy) => {
+                        copies::matches_copy(self.root, &from, copy)?
+                            && copies::matches_copy(self.root, &to, copy)?
+                    }
+                    None => false,
+                };
+                if is_free { self.root.rename(&to, &from) } else { Ok(()) }
+            };
+            ignore_not_found(move_back()).map_err(PackageError::io("restore", &from))?;
+        }
+        Ok(())
+    }
+}

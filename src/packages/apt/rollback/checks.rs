@@ -1,0 +1,224 @@
+//! Checks before a rollback that it is possible, and afterwards that it is complete.
+
+use lockkeeper_core::packages::plan::PackageChange;
+use lockkeeper_host::{command::HostCommand, layout::Layout};
+
+use super::prepared::PreparedRollback;
+use crate::{
+    TransactionRefusal,
+    apt::{
+        AptError, apt_get, durable,
+        installed::{self, DpkgPackage},
+        repair,
+        simulation::{self, Downgrades, SimulatedInstall, Simulation, SimulationDifference},
+        sources, status,
+    },
+    rollback_plan::RestoreMethod,
+};
+
+/// Returns a refusal if apt cannot roll back, for example because a package installed since depends
+/// on the new versions. The check is skipped while dpkg has unfinished work, because apt cannot
+/// simulate anything then.
+pub(super) async fn find_blocker(
+    layout: &Layout,
+    ready: &PreparedRollback,
+) -> Result<Option<TransactionRefusal>, AptError> {
+    if repair::has_unfinished_work(layout).await? {
+        return Ok(None);
+    }
+    let installed = installed::query_packages(layout).await?;
+    let status = status_without_holds_option(layout, ready)?;
+    let done = downgrade_command(layout, ready, &installed)
+        .args(["-s", "-o", &status])
+        .run_unchecked()
+        .await?;
+    if done.status.success() {
+        let Some(difference) =
+            compare_simulation(ready, &installed, &simulation::parse(&done.stdout)?)
+        else {
+            return Ok(None);
+        };
+        let by = find_dependents(layout, ready, &installed, &status).await?;
+        return Ok(Some(TransactionRefusal::UpdateNeeded { by, difference }));
+    }
+    let unmet = parse_unmet_dependencies(&done.stdout);
+    if unmet.is_empty() {
+        return Ok(Some(TransactionRefusal::AptRefuses {
+            output: sources::summarize_apt_errors(done.error_output()),
+        }));
+    }
+    Ok(Some(TransactionRefusal::UnmetDependencies(unmet)))
+}
+
+/// Returns the packages that depend on the update: those that apt would remove to install the
+/// previous versions, if it were allowed to.
+async fn find_dependents(
+    layout: &Layout,
+    ready: &PreparedRollback,
+    installed: &[DpkgPackage],
+    status: &str,
+) -> Result<Vec<String>, AptError> {
+    let exact = ready.pending_installs(installed).into_iter().map(installed::exact_name);
+    let options = ["-s", "-o", status, "install", "--allow-downgrades"];
+    let install = apt_get::with_stage(layout, ready.saved.dir(), "apt-get").args(options);
+    let done =
+        install.args(exact).args(removal_arguments(ready, installed)).run_unchecked().await?;
+    let mut names = simulation::parse(&done.stdout)?.removes;
+    let to_remove = ready.pending_removals(installed);
+    names.retain(|name| !to_remove.iter().any(|added| added.installed.matches_apt_name(name)));
+    Ok(names)
+}
+
+/// Returns an apt option that simulates the system without holds, which are only lifted when the
+/// rollback really runs. apt's own option to ignore holds has no effect from apt 3.2 on.
+fn status_without_holds_option(
+    layout: &Layout,
+    ready: &PreparedRollback,
+) -> Result<String, AptError> {
+    let copy = ready.saved.dir().join("status");
+    durable::write(&copy, &status::without_holds(layout)?)?;
+    Ok(format!("Dir::State::status={}", copy.display()))
+}
+
+/// Extracts unmet dependencies from apt's output, such as ` own : Depends: alpha (>= 1.1) but 1.0
+/// is to be installed`.
+fn parse_unmet_dependencies(output: &str) -> Vec<String> {
+    let lines = output.lines().filter(|line| line.starts_with(' ') && line.contains(" : "));
+    lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+}
+
+/// Describes the changes in apt's simulation that are not part of the rollback. apt may do less
+/// than the rollback, but never more.
+pub(super) fn find_unexpected_changes(
+    ready: &PreparedRollback,
+    installed: &[DpkgPackage],
+    next: &Simulation,
+) -> Vec<String> {
+    let is_unexpected = |install: &&SimulatedInstall| {
+        let same = |p: &PackageChange| (&p.name, &p.to) == (&install.name, &install.to);
+        !ready.saved.packages().iter().any(same)
+    };
+    let to_remove = ready.pending_removals(installed);
+    let must_stay =
+        |name: &&String| !to_remove.iter().any(|added| added.installed.matches_apt_name(name));
+    let installs = next
+        .installs
+        .iter()
+        .filter(is_unexpected)
+        .map(|p| format!("it would install {} {}", p.name, p.to));
+    let removals =
+        next.removes.iter().filter(must_stay).map(|name| format!("it would remove {name}"));
+    installs.chain(removals).collect()
+}
+
+/// Compares apt's simulation with the changes that the rollback needs. Returns `None` if they match
+/// exactly.
+fn compare_simulation(
+    ready: &PreparedRollback,
+    installed: &[DpkgPackage],
+    next: &Simulation,
+) -> Option<SimulationDifference> {
+    let wanted = ready.pending_installs(installed).into_iter().map(installed::exact_name).collect();
+    let to_remove = ready.pending_removals(installed);
+    let removals: Vec<(&str, &str)> = to_remove
+        .iter()
+        .map(|added| (added.installed.name.as_str(), added.installed.arch.as_str()))
+        .collect();
+    next.difference(&wanted, &removals, Downgrades::Wanted)
+}
+
+/// Describes the problem of a package that is broken, or is not back at its previous `version`.
+fn describe_mismatch(now: &DpkgPackage, version: Option<&str>) -> Option<String> {
+    if now.is_broken() {
+        return Some(now.describe_state());
+    }
+    (Some(now.version.as_str()) != version).then(|| format!("{} is at {}", now.name, now.version))
+}
+
+/// Describes each way in which the packages still differ from their state before the plan.
+pub(super) async fn find_remaining_differences(
+    layout: &Layout,
+    ready: &PreparedRollback,
+) -> Result<Vec<String>, AptError> {
+    let installed = installed::query_packages(layout).await?;
+    let unsaved = &ready.retained.unsaved;
+    let mut differences = Vec::new();
+    if !unsaved.is_empty() {
+        let names: Vec<&str> = unsaved.iter().map(String::as_str).collect();
+        let missing = ready.rollback_plan.unsaved_packages().join("; ");
+        differences
+            .push(format!("not rolled back: {} (cannot roll back to {missing})", names.join(", ")));
+    }
+    let pairs = ready.plan.packages.iter().zip(&ready.rollback_plan.packages);
+    for (package, earlier) in pairs.filter(|(package, _)| !unsaved.contains(&package.name)) {
+        let Some(now) = installed::find_package(&installed, package) else {
+            differences.extend(
+                package.from.as_ref().map(|_| format!("{} is no longer installed", package.name)),
+            );
+            continue;
+        };
+        match &earlier.method {
+            RestoreMethod::Remove { .. } if ready.retained.kernel.contains(&package.name) => {
+                tracing::warn!(
+                    "{} belongs to the running kernel, so it stays installed: boot the previous kernel before removing it",
+                    now.name
+                );
+            }
+            RestoreMethod::Remove { .. } => {}
+            _ => differences.extend(describe_mismatch(now, package.from.as_deref())),
+        }
+    }
+    for removal in ready.plan.removes.iter().filter(|removal| !unsaved.contains(&removal.name)) {
+        match installed::find_unremoved(&installed, removal) {
+            None => differences.push(format!("{} is no longer installed", removal.name)),
+            Some(now) => differences.extend(describe_mismatch(now, Some(&removal.version))),
+        }
+    }
+    let to_remove = ready.pending_removals(&installed);
+    differences.extend(
+        to_remove
+            .iter()
+            .map(|g| format!("{} {} is still installed", g.installed.name, g.installed.version)),
+    );
+    let others = installed.iter().filter(|p| p.is_broken()).map(DpkgPackage::describe_state);
+    let others: Vec<String> = others
+        .filter(|text| !ready.rollback_plan.broken.contains(text) && !differences.contains(text))
+        .collect();
+    differences.extend(others);
+    if repair::journal_is_dirty(layout)? {
+        differences.push("dpkg was interrupted".to_owned());
+    }
+    let check = apt_get::with_stage(layout, ready.saved.dir(), "apt-get").args(["-qq", "check"]);
+    let check = check.run_unchecked().await?;
+    if !check.status.success() {
+        differences.push(format!(
+            "apt-get check: {}",
+            sources::summarize_apt_errors(check.error_output())
+        ));
+    }
+    Ok(differences)
+}
+
+/// Returns the single apt command that performs the complete rollback.
+pub(super) fn downgrade_command(
+    layout: &Layout,
+    ready: &PreparedRollback,
+    installed: &[DpkgPackage],
+) -> HostCommand {
+    apt_get::with_stage(layout, ready.saved.dir(), "apt-get")
+        .args(["upgrade", "--allow-downgrades"])
+        .args(removal_arguments(ready, installed))
+        .args(ready.pending_reinstalls(installed).into_iter().map(installed::exact_name))
+}
+
+/// Returns the `name:arch-` arguments that make apt remove the packages that the plan has added.
+pub(super) fn removal_arguments(
+    ready: &PreparedRollback,
+    installed: &[DpkgPackage],
+) -> Vec<String> {
+    let to_remove = ready.pending_removals(installed);
+    to_remove
+        .iter()
+        .map(|added| format!("{}:{}-", added.installed.name, added.installed.arch))
+        .collect()
+}

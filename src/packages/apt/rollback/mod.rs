@@ -1,0 +1,194 @@
+//! Rolls a plan back, offline: installs the saved packages, removes the new ones, and restores files.
+//!
+//! apt does the work where it can, because it finds the right order. dpkg does the rest, with
+//! increasing force. The plan's versions are never configured meanwhile: a script that has not run
+//! yet must not convert data for a version that is about to be removed.
+
+mod checks;
+mod files;
+mod prepared;
+mod preview;
+mod rounds;
+mod running_kernel;
+mod unsaved;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use self::files::FileRestorer;
+pub use self::{prepared::PreparedRollback, preview::preview_rollback};
+use lockkeeper_core::{
+    error::chain,
+    packages::plan::{Plan, PlanId},
+};
+use lockkeeper_host::layout::Layout;
+
+use super::{
+    AptError, apt_get,
+    exact::{RestorePass, RetainedPackages},
+    installed::{self, DpkgPackage},
+    locks, log_errors,
+    plans::{self, TransactionOutcome},
+    repair,
+    repository::{self, LocalRepository},
+};
+use crate::{
+    TransactionRefusal,
+    log::TransactionLog,
+    rollback_plan::{RestoreMethod, RollbackEntry, RollbackPlan},
+};
+
+/// Prepares a rollback: verifies the saved packages, waits up to `lock_timeout` for other package
+/// managers, and simulates the rollback with apt, unless dpkg's state is too broken for that.
+///
+/// After an error or a refusal, no package has been changed.
+pub async fn prepare_rollback(
+    layout: &Layout,
+    id: &PlanId,
+    lock_timeout: Duration,
+) -> Result<Result<PreparedRollback, TransactionRefusal>, AptError> {
+    let plan = plans::load(layout, id)?;
+    let Some(rollback_plan) = plans::load_rollback_plan(layout, id)? else {
+        return Ok(Err(TransactionRefusal::NotSaved));
+    };
+    if !rollback_plan.matches_plan(&plan) {
+        return Ok(Err(TransactionRefusal::SavedWrongVersions));
+    }
+    let saved = LocalRepository::for_rollback(layout, id, rollback_plan.saved_packages());
+    repository::verify_debs(&saved).await?;
+    let log = TransactionLog::open(layout.plan_dir(id).join("undo.log"))?;
+    let lock = match locks::acquire_daily_lock(layout, lock_timeout).await? {
+        Ok(lock) => lock,
+        Err(held) => return Ok(Err(TransactionRefusal::Locked(held))),
+    };
+    repair::merge_journal(layout).await?;
+    repository::build_index(layout, &saved).await?;
+    let (saved, unsaved) = exclude_unsaved(layout, &plan, &rollback_plan, saved).await?;
+    if saved.packages().is_empty() && !unsaved.is_empty() {
+        return Ok(Err(TransactionRefusal::NoneSaved {
+            missing: rollback_plan.unsaved_packages(),
+        }));
+    }
+    let retained = RetainedPackages {
+        kernel: running_kernel::find_kernel_packages(layout, &plan, &rollback_plan).await?,
+        unsaved,
+    };
+    let ready = PreparedRollback { plan, rollback_plan, saved, retained, log, _lock: Some(lock) };
+    Ok(match checks::find_blocker(layout, &ready).await? {
+        None => Ok(ready),
+        Some(why) => Err(why),
+    })
+}
+
+/// Runs a prepared rollback, no matter how far the installation had progressed.
+pub async fn run_rollback(
+    layout: &Layout,
+    ready: &PreparedRollback,
+) -> Result<TransactionOutcome, AptError> {
+    let files = match FileRestorer::begin(layout, ready) {
+        Ok(files) => files,
+        Err(error) => return Ok(TransactionOutcome::Refused { reason: chain(&error) }),
+    };
+    let held = load_or_record_holds(layout, ready).await?;
+    run_apt_mark(layout, &ready.saved, "unhold", &held).await?;
+    // Failures in this pass can be ignored, because the last pass tries those files again.
+    files.restore(RestorePass::Configuration).await;
+    rounds::roll_back_with_apt(layout, ready).await?;
+    rounds::roll_back_with_dpkg(layout, ready).await?;
+    if repair::has_unfinished_work(layout).await? {
+        // A maintainer script may have failed because a file was missing, or because a new package
+        // had left one behind.
+        files.restore(RestorePass::Everything).await;
+        repair::configure_pending(layout, &ready.log.file).await?;
+    }
+    let not_restored = files.restore(RestorePass::Everything).await;
+    run_apt_mark(layout, &ready.saved, "hold", &held).await?;
+    if !files.has_manifest() || !ready.retained.unsaved.is_empty() {
+        run_apt_mark(layout, &ready.saved, "auto", &ready.rollback_plan.automatic).await?;
+    }
+    let problems =
+        [checks::find_remaining_differences(layout, ready).await?, not_restored].concat();
+    if problems.is_empty() {
+        files.discard_copies();
+        return Ok(TransactionOutcome::Complete);
+    }
+    let errors = log_errors::summarize_errors(&ready.log.read_for_errors());
+    let errors = if errors.is_empty() { errors } else { format!(" ({errors})") };
+    Ok(TransactionOutcome::Failed { reason: format!("{}{errors}", problems.join("; ")) })
+}
+
+/// Returns the held packages that the rollback changes, as recorded before its first attempt. A
+/// hold must not keep the machine on a broken version, so holds are lifted, and set again at the
+/// end.
+async fn load_or_record_holds(
+    layout: &Layout,
+    ready: &PreparedRollback,
+) -> Result<Vec<String>, AptError> {
+    if let Some(held) = plans::held_packages(layout, &ready.plan.id)? {
+        return Ok(held);
+    }
+    let mut held = installed::query_held(layout).await?;
+    let is_rolled_back = |name: &String| {
+        ready.saved.packages().iter().any(|p| format!("{}:{}", p.name, p.arch) == *name)
+    };
+    held.retain(is_rolled_back);
+    plans::set_holds(layout, &ready.plan.id, &held)?;
+    Ok(held)
+}
+
+async fn run_apt_mark(
+    layout: &Layout,
+    saved: &LocalRepository,
+    subcommand: &str,
+    names: &[String],
+) -> Result<(), AptError> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mark = apt_get::with_stage(layout, saved.dir(), "apt-mark").arg(subcommand).args(names);
+    Ok(mark.output().await.map(|_| ())?)
+}
+
+/// Removes the packages that must stay at their new versions from the rollback repository. Returns
+/// the reduced repository and the names of those packages.
+async fn exclude_unsaved(
+    layout: &Layout,
+    plan: &Plan,
+    rollback_plan: &RollbackPlan,
+    saved: LocalRepository,
+) -> Result<(LocalRepository, BTreeSet<String>), AptError> {
+    let unsaved =
+        changed_and_unsaved(plan, rollback_plan, &installed::query_packages(layout).await?);
+    if unsaved.is_empty() {
+        return Ok((saved, unsaved));
+    }
+    let now =
+        apt_get::dpkg_query(layout).args(["-W", "-f", unsaved::RELATIONS_FORMAT]).output().await?;
+    let names = rollback_plan
+        .packages
+        .iter()
+        .chain(&rollback_plan.removed)
+        .map(|earlier| earlier.name.as_str());
+    let retained = unsaved::find_retained(&names.collect(), unsaved, &now, &saved.index()?);
+    let mut packages = saved.packages().to_vec();
+    packages.retain(|package| !retained.contains(&package.name));
+    let rest = LocalRepository::for_rollback(layout, &plan.id, packages);
+    if !rest.packages().is_empty() {
+        repository::build_index(layout, &rest).await?;
+    }
+    Ok((rest, retained))
+}
+
+fn changed_and_unsaved(
+    plan: &Plan,
+    rollback_plan: &RollbackPlan,
+    installed: &[DpkgPackage],
+) -> BTreeSet<String> {
+    let changed = plan.packages.iter().map(|package| installed::find_package(installed, package));
+    let removed = plan.removes.iter().map(|package| installed::find_unremoved(installed, package));
+    let all =
+        changed.chain(removed).zip(rollback_plan.packages.iter().chain(&rollback_plan.removed));
+    let lost = all.filter(|(now, RollbackEntry { method: how, .. })| {
+        matches!(how, RestoreMethod::Missing { version, .. } if now.is_none_or(|now| now.version != *version))
+    });
+    lost.map(|(_, earlier)| earlier.name.clone()).collect()
+}

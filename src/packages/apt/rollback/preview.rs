@@ -1,0 +1,70 @@
+//! Simulates the rollback of a confirmed plan. It takes no lock, and writes only to the plan's directory.
+
+use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_host::layout::Layout;
+
+use super::{PreparedRollback, checks, running_kernel};
+use crate::{
+    RollbackLeftovers, TransactionRefusal,
+    apt::{
+        AptError,
+        exact::{self, RetainedPackages},
+        installed, plans, repair,
+        repository::{self, LocalRepository},
+    },
+    log::TransactionLog,
+};
+
+/// Returns the packages and files that a rollback would leave in place, or the reason why it is
+/// impossible.
+pub async fn preview_rollback(
+    layout: &Layout,
+    plan: &Plan,
+) -> Result<Result<RollbackLeftovers, TransactionRefusal>, AptError> {
+    let Some(rollback_plan) =
+        plans::load_rollback_plan(layout, &plan.id)?.filter(|back| back.matches_plan(plan))
+    else {
+        return Ok(Err(TransactionRefusal::SavedGone));
+    };
+    let missing = rollback_plan.unsaved_packages();
+    if !missing.is_empty() {
+        return Ok(Err(TransactionRefusal::PartlySaved { missing }));
+    }
+    if let Some(why) = check_packages_unchanged(layout, plan).await? {
+        return Ok(Err(why));
+    }
+    let saved = LocalRepository::for_rollback(layout, &plan.id, rollback_plan.saved_packages());
+    if let Err(error) = repository::verify_debs(&saved).await {
+        return Ok(Err(TransactionRefusal::SavedUnusable(Box::new(error))));
+    }
+    repository::build_index(layout, &saved).await?;
+    let retained = RetainedPackages {
+        kernel: running_kernel::find_kernel_packages(layout, plan, &rollback_plan).await?,
+        ..RetainedPackages::default()
+    };
+    let log = TransactionLog::open(layout.rollback_dir(&plan.id).join("preview.log"))?;
+    let ready =
+        PreparedRollback { plan: plan.clone(), rollback_plan, saved, retained, log, _lock: None };
+    if let Some(why) = checks::find_blocker(layout, &ready).await? {
+        return Ok(Err(why));
+    }
+    let packages = ready.retained.kernel.into_iter().collect();
+    Ok(Ok(RollbackLeftovers {
+        packages,
+        changed_since: exact::changed_since_installation(layout, &plan.id)?,
+    }))
+}
+
+/// Returns a refusal if packages have changed since the plan was installed, or if dpkg has
+/// unfinished work.
+async fn check_packages_unchanged(
+    layout: &Layout,
+    plan: &Plan,
+) -> Result<Option<TransactionRefusal>, AptError> {
+    let changed = installed::unapplied_changes(plan, &installed::query_packages(layout).await?);
+    if !changed.is_empty() {
+        return Ok(Some(TransactionRefusal::ChangedSinceUpdate(changed)));
+    }
+    // apt cannot simulate anything while dpkg has unfinished work.
+    Ok(repair::has_unfinished_work(layout).await?.then_some(TransactionRefusal::DpkgUnfinished))
+}

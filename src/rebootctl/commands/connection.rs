@@ -1,0 +1,241 @@
+//! Connects a command to the reboot lock: through the local agent over D-Bus, or directly to etcd
+//! with `--endpoint`.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use lockkeeper_api::{
+    Json,
+    agent::{ControlProxy, LockDoc, StatusDoc, StatusProxy},
+    error::is_unknown_method,
+};
+use lockkeeper_core::{
+    fleet::overview::{Fleet, FleetMachine},
+    lock::{change::SemaphoreChange, history::HistoryEntry},
+};
+use lockkeeper_host::clock;
+use lockkeeper_lock::{
+    NodeRecord, SlotStore,
+    etcd::{EtcdAccess, EtcdStore},
+};
+use lockkeeper_notify as notify;
+
+use crate::{
+    args::{EtcdCredentials, LockTarget},
+    error::CliError,
+};
+
+/// Time limit for one request to etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The lock group to use with `--endpoint` when `--group` is not given.
+pub(crate) const DEFAULT_GROUP: &str = "default";
+
+/// How a command accesses the reboot lock.
+pub enum LockConnection {
+    /// Through the local agent, over D-Bus.
+    Agent,
+    /// Directly in the lock store.
+    Store(SlotStore),
+}
+
+impl LockConnection {
+    /// Uses etcd directly if `--endpoint` is given, and the local agent otherwise.
+    pub fn from_target(target: &LockTarget) -> Self {
+        if target.endpoint.is_empty() {
+            return Self::Agent;
+        }
+        Self::Store(SlotStore::Etcd(EtcdStore::new(
+            &etcd_access_from_target(target),
+            &target.prefix,
+        )))
+    }
+
+    /// Returns the lock of `group`, or the locks of all groups if it is `None`.
+    pub async fn locks(&self, group: Option<&str>) -> Result<Vec<LockDoc>, CliError> {
+        let locks = match self {
+            Self::Agent => fetch_status().await?.locks,
+            Self::Store(store) => {
+                let nodes = store.node_records().await?;
+                let phase = |id: &str| nodes.get(id).map(|n| n.phase.clone()).unwrap_or_default();
+                let groups = match group {
+                    Some(group) => vec![group.to_owned()],
+                    None => store.groups().await?,
+                };
+                let views = store.view(&groups).await?;
+                let doc = |(group, view): (&String, &_)| {
+                    LockDoc::from_view(group, view, Some(clock::wall()), phase)
+                };
+                views.iter().map(doc).collect()
+            }
+        };
+        match group {
+            Some(group) => Ok(vec![select_group(locks, group)?]),
+            None => Ok(locks),
+        }
+    }
+
+    /// Returns the lock of `group`. If it is `None`, uses the agent's first group, or "default"
+    /// with `--endpoint`.
+    pub async fn lock(&self, group: Option<&str>) -> Result<LockDoc, CliError> {
+        let first = || LockDoc { group: DEFAULT_GROUP.to_owned(), ..LockDoc::default() };
+        match (self, group) {
+            (Self::Agent, None) => {
+                Ok(self.locks(None).await?.into_iter().next().unwrap_or_else(first))
+            }
+            (Self::Agent, Some(_)) | (Self::Store(_), _) => select_group(
+                self.locks(Some(group.unwrap_or(DEFAULT_GROUP))).await?,
+                self.group_or_default(group),
+            ),
+        }
+    }
+
+    /// Applies a change to a group's lock, and returns the lock before and after.
+    pub async fn apply_change(
+        &self,
+        group: Option<&str>,
+        change: &SemaphoreChange,
+    ) -> Result<(LockDoc, LockDoc), CliError> {
+        let group = self.group_or_default(group);
+        let Self::Store(store) = self else {
+            let change = Json::new(change)?;
+            let response = control_proxy().await?.admin(group, change).await;
+            let response = response.map_err(|error| CliError::from(error).on_one_line())?;
+            return Ok(response.parse()?);
+        };
+        let groups = [group.to_owned()];
+        let before = store.view(&groups).await?.remove(group).unwrap_or_default();
+        let after = store.apply_change(group, change).await?;
+        let doc = |view| LockDoc::from_view(group, view, Some(clock::wall()), |_| String::new());
+        Ok((doc(&before), doc(&after)))
+    }
+
+    /// Returns the records of all nodes, by node id.
+    pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, CliError> {
+        match self {
+            Self::Agent => Ok(status_proxy().await?.nodes().await?.parse()?),
+            Self::Store(store) => Ok(store.node_records().await?),
+        }
+    }
+
+    /// Returns all machines and lock groups of the fleet.
+    pub async fn fleet(&self) -> Result<Fleet, CliError> {
+        if let Self::Store(store) = self {
+            return Ok(store.fleet().await?);
+        }
+        match status_proxy().await?.fleet().await {
+            // The running agent predates the `Fleet` method: it has not been restarted since an
+            // upgrade.
+            Err(error) if is_unknown_method(&error) => {
+                let machines = self
+                    .nodes()
+                    .await?
+                    .into_iter()
+                    .map(|(id, record)| (id, FleetMachine::reporting(record)));
+                Ok(Fleet { machines: machines.collect(), ..Fleet::default() })
+            }
+            response => Ok(response?.parse()?),
+        }
+    }
+
+    /// Returns the reasons why notifications are not delivered. Returns none if the agent or the
+    /// store does not respond, which `doctor` reports separately.
+    pub(crate) async fn notification_problems(&self) -> Vec<String> {
+        let query = async {
+            match self {
+                Self::Agent => {
+                    status_proxy().await.ok()?.message_problems().await.ok()?.parse().ok()
+                }
+                Self::Store(store) => notify::delivery_problems(store, None).await.ok(),
+            }
+        };
+        tokio::time::timeout(REQUEST_TIMEOUT, query).await.ok().flatten().unwrap_or_default()
+    }
+
+    /// Returns the history of a lock group.
+    pub async fn history(&self, group: Option<&str>) -> Result<Vec<HistoryEntry>, CliError> {
+        let group = self.group_or_default(group);
+        match self {
+            Self::Agent => Ok(status_proxy().await?.history(group).await?.parse()?),
+            Self::Store(store) => Ok(store.history(group).await?),
+        }
+    }
+
+    /// Returns the group name to send. Without a group, the agent gets an empty name and chooses
+    /// the group itself.
+    fn group_or_default<'a>(&self, group: Option<&'a str>) -> &'a str {
+        group.unwrap_or(match self {
+            Self::Agent => "",
+            Self::Store(_) => DEFAULT_GROUP,
+        })
+    }
+}
+
+/// Returns the etcd connection settings given on the command line.
+pub fn etcd_access_from_target(target: &LockTarget) -> EtcdAccess {
+    etcd_access(&target.endpoint, &target.credentials)
+}
+
+/// Builds etcd connection settings from endpoints and credential options.
+pub fn etcd_access(endpoints: &[String], credentials: &EtcdCredentials) -> EtcdAccess {
+    EtcdAccess {
+        endpoints: endpoints.to_vec(),
+        timeout: REQUEST_TIMEOUT,
+        ca_file: credentials.cacert.clone(),
+        cert_file: credentials.cert.clone(),
+        key_file: credentials.key.clone(),
+        user: credentials.user.clone(),
+        password_file: credentials.password_file.clone(),
+    }
+}
+
+/// Formats `access` as `rebootctl` options, for use in suggested commands.
+pub fn format_etcd_options(access: &EtcdAccess) -> String {
+    let endpoints = access.endpoints.iter().flat_map(|url| [" --endpoint ", url]);
+    endpoints.map(str::to_owned).chain(format_credential_options(access, ' ')).collect()
+}
+
+/// Formats the certificate and user options, which have the same names in `rebootctl` and
+/// `etcdctl`. `separator` goes between an option and its value.
+pub(crate) fn format_credential_options(
+    access: &EtcdAccess,
+    separator: char,
+) -> impl Iterator<Item = String> {
+    let path = |file: &Option<PathBuf>| file.as_ref().map(|file| file.display().to_string());
+    let options = [
+        ("cacert", path(&access.ca_file)),
+        ("cert", path(&access.cert_file)),
+        ("key", path(&access.key_file)),
+        ("user", access.user.clone()),
+        ("password-file", path(&access.password_file)),
+    ];
+    options
+        .into_iter()
+        .filter_map(move |(name, value)| Some(format!(" --{name}{separator}{}", value?)))
+}
+
+/// Fetches the local agent's status.
+pub async fn fetch_status() -> Result<StatusDoc, CliError> {
+    Ok(status_proxy().await?.status().await?.parse()?)
+}
+
+fn select_group(locks: Vec<LockDoc>, group: &str) -> Result<LockDoc, CliError> {
+    let mut known: Vec<String> = locks.iter().map(|lock| lock.group.clone()).collect();
+    let found = locks.into_iter().find(|lock| lock.group == group);
+    known.sort();
+    found.ok_or_else(|| {
+        let known = known.join(", ");
+        CliError::Failed(format!(
+            "this node is not in group {group:?}; it is in {known} (use --endpoint for other groups)"
+        ))
+    })
+}
+
+/// Connects to the agent's read-only D-Bus interface, which any user may call.
+pub(crate) async fn status_proxy() -> Result<StatusProxy<'static>, CliError> {
+    Ok(StatusProxy::new(&zbus::Connection::system().await?).await?)
+}
+
+/// Connects to the agent's control interface, which only root and the group `lockkeeper` may call.
+pub(crate) async fn control_proxy() -> Result<ControlProxy<'static>, CliError> {
+    Ok(ControlProxy::new(&zbus::Connection::system().await?).await?)
+}

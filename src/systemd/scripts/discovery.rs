@@ -1,0 +1,199 @@
+//! Lists the scripts in a set of directories, applying overrides and masks, and checks that each is
+//! safe to run.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_host::trust::{UntrustedFile, trusted_program};
+
+/// File name suffixes of the backup copies that package managers and editors leave behind.
+const BACKUP_SUFFIXES: [&str; 12] = [
+    "~",
+    ".bak",
+    ".orig",
+    ".rej",
+    ".swp",
+    ".tmp",
+    ".disabled",
+    ".rpmnew",
+    ".rpmorig",
+    ".rpmsave",
+    ".ucf-new",
+    ".ucf-old",
+];
+
+/// Why an entry in a script directory must not be executed.
+#[derive(Debug, thiserror::Error)]
+pub enum UnrunnableScript {
+    /// The entry is a placeholder for a directory that cannot be listed.
+    #[error("the directory cannot be read: {0}")]
+    UnreadableDir(io::Error),
+    /// The script's name cannot be used in a unit name.
+    #[error("its name may only contain letters, digits, \".\", \"_\" and \"-\"")]
+    InvalidName,
+    /// Root must not run the file.
+    #[error(transparent)]
+    Untrusted(#[from] UntrustedFile),
+}
+
+/// A file found in a script directory.
+#[derive(Debug)]
+pub struct ScriptEntry {
+    pub name: String,
+    /// The script's path, relative to the root directory.
+    pub path: PathBuf,
+    /// The program to execute, or why it must not be executed. An error counts as a failure of the
+    /// script, because an administrator put it there to be run.
+    pub program: Result<PathBuf, UnrunnableScript>,
+}
+
+/// Returns the scripts in `dirs` under `root`, sorted by name. Later directories override earlier
+/// ones. Backup copies, hidden files and `README` are skipped. An unreadable directory is returned
+/// as an entry that cannot be executed.
+#[must_use]
+pub fn find_scripts(root: &Path, dirs: &[PathBuf]) -> Vec<ScriptEntry> {
+    let mut found = BTreeMap::new();
+    let mut unreadable = Vec::new();
+    for dir in dirs {
+        match list_script_names(&root.join(dir)) {
+            Ok(names) => {
+                found.extend(names.into_iter().map(|name| (name.clone(), dir.join(name))));
+            }
+            Err(error) => unreadable.push(ScriptEntry {
+                name: dir.display().to_string(),
+                path: dir.clone(),
+                program: Err(UnrunnableScript::UnreadableDir(error)),
+            }),
+        }
+    }
+    found.retain(|_, path| !is_masked(&root.join(path)));
+    let found = found.into_iter().map(|(name, path)| ScriptEntry {
+        program: if is_valid_name(&name) {
+            trusted_program(root, &path).map_err(UnrunnableScript::from)
+        } else {
+            Err(UnrunnableScript::InvalidName)
+        },
+        path,
+        name: name.escape_debug().to_string(),
+    });
+    unreadable.extend(found);
+    unreadable
+}
+
+fn list_script_names(dir: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let name = |entry: io::Result<fs::DirEntry>| {
+        entry.map(|entry| entry.file_name().to_string_lossy().into_owned())
+    };
+    let names = entries.map(name).collect::<io::Result<Vec<String>>>()?;
+    Ok(names.into_iter().filter(|name| !is_ignored_name(name)).collect())
+}
+
+/// Returns whether a file is hidden, a backup copy or a README, and so not meant to be executed.
+fn is_ignored_name(name: &str) -> bool {
+    name.starts_with('.')
+        || name.contains(".dpkg-")
+        || ["README", "README.md", "README.txt"].contains(&name)
+        || BACKUP_SUFFIXES.iter().any(|end| name.ends_with(end))
+}
+
+/// Returns whether a script's name can be used as part of a unit name.
+fn is_valid_name(name: &str) -> bool {
+    let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    name.len() <= 100 && name.bytes().all(good)
+}
+
+fn is_masked(path: &Path) -> bool {
+    fs::read_link(path).is_ok_and(|target| target == Path::new("/dev/null"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
+    use super::*;
+
+    fn create_file(root: &Path, path: &str, mode: u32) {
+        let path = root.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, "").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    fn list_health_checks(root: &Path) -> Vec<(String, Result<String, String>)> {
+        let prefix = format!("{}/", root.display());
+        let short = |text: String| text.replace(&prefix, "");
+        let all =
+            find_scripts(root, &crate::scripts::search_dirs("health.d")).into_iter().map(|found| {
+                let program = found.program.map(|path| short(path.display().to_string()));
+                (found.name, program.map_err(|why| short(why.to_string())))
+            });
+        all.collect()
+    }
+
+    #[test]
+    fn scripts_are_sorted_and_later_directories_override_earlier_ones() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        assert_eq!(list_health_checks(root), []);
+        for path in [
+            "usr/lib/lockkeeper/health.d/10-disk",
+            "usr/lib/lockkeeper/health.d/20-shop.sh",
+            "usr/lib/lockkeeper/health.d/30-old",
+            "etc/lockkeeper/health.d/20-shop.sh",
+            "etc/lockkeeper/health.d/05-first",
+            "run/lockkeeper/health.d/10-disk",
+        ] {
+            create_file(root, path, 0o755);
+        }
+        symlink("/dev/null", root.join("etc/lockkeeper/health.d/30-old")).unwrap();
+        let expected = [
+            ("05-first", "etc/lockkeeper/health.d/05-first"),
+            ("10-disk", "run/lockkeeper/health.d/10-disk"),
+            ("20-shop.sh", "etc/lockkeeper/health.d/20-shop.sh"),
+        ];
+        assert_eq!(
+            list_health_checks(root),
+            expected.map(|(name, at)| (name.to_owned(), Ok(at.to_owned())))
+        );
+    }
+
+    #[test]
+    fn backup_files_are_skipped_but_unrunnable_scripts_are_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        for name in ["a~", ".a", "a.dpkg-old", "a.dpkg-dist", "a.rpmnew", "a.swp", "README"] {
+            create_file(root, &format!("etc/lockkeeper/health.d/{name}"), 0o755);
+        }
+        assert_eq!(list_health_checks(root), []);
+        for (name, mode) in [("a b", 0o755), ("open", 0o777), ("text", 0o644)] {
+            create_file(root, &format!("etc/lockkeeper/health.d/{name}"), mode);
+        }
+        fs::create_dir(root.join("etc/lockkeeper/health.d/folder")).unwrap();
+        symlink("/nowhere", root.join("etc/lockkeeper/health.d/gone")).unwrap();
+        let all = list_health_checks(root);
+        let names: Vec<&str> = all.iter().map(|(name, _)| name.as_str()).collect();
+        assert_eq!(names, ["a b", "folder", "gone", "open", "text"]);
+        let errors: Vec<String> =
+            all.into_iter().map(|(_, program)| program.unwrap_err()).collect();
+        for (why, part) in
+            errors.iter().zip(["letters", "not a file", "No such", "written by others", "not exec"])
+        {
+            assert!(why.contains(part), "{why}");
+        }
+    }
+
+    #[test]
+    fn unreadable_directory_is_a_failure() {
+        let dir = tempfile::tempdir().unwrap();
+        create_file(dir.path(), "etc/lockkeeper/health.d", 0o644);
+        let [(name, Err(why))] = &list_health_checks(dir.path())[..] else { panic!() };
+        assert!(name == "etc/lockkeeper/health.d" && why.contains("Not a directory"), "{why}");
+    }
+}

@@ -1,0 +1,186 @@
+//! Tests `rebootctl run`, and the reporting of reboots that happened without a lock slot.
+
+use lockkeeper_core::{
+    cycle::{
+        command::{Command, CommandCaller, CommandEvent, CommandTurn},
+        event::{AdminRequest, EffectOutcome, Event},
+        explain::explain,
+        invariants::check_step_invariants,
+        resume::resume,
+        state::{PhaseTask, State},
+        step::step,
+    },
+    lock::semaphore::{GroupView, Holder},
+    workloads::health::Evidence,
+};
+use support::builders::{
+    NOON, boot, completes_running_effect, done, idle_state, now, policy, staged_state, wall,
+};
+
+pub fn own_caller() -> CommandCaller {
+    CommandCaller("bus:1.7".to_owned())
+}
+
+pub fn sample_command() -> Command {
+    Command { caller: own_caller(), reason: "apt, by root".to_owned() }
+}
+
+/// Handles `event` outside the maintenance window, asserts the invariants, and returns the new
+/// state.
+fn handle_event(state: &State, event: Event) -> State {
+    let (policy, at, answered) =
+        (policy("web-1"), now(NOON, 1000), completes_running_effect(state, &event));
+    let result = step(state, &policy, at, event);
+    assert_eq!(check_step_invariants(state, &result, &policy, at, answered), Ok(()));
+    result.state
+}
+
+fn complete_effect(state: &State, outcome: EffectOutcome) -> State {
+    let PhaseTask::Running { id, .. } = state.task else {
+        panic!("no effect is running: {state:?}")
+    };
+    handle_event(state, done(id, outcome))
+}
+
+/// Runs the cycle of a `rebootctl run` command up to `phase`, on a machine with a staged update.
+fn advance_to_phase(phase: &str) -> State {
+    let clear = || EffectOutcome::Probed {
+        inhibitors: Evidence::No,
+        quorum: Evidence::No,
+        blockers: Vec::new(),
+    };
+    let mut outcomes = [
+        clear(),
+        EffectOutcome::SlotGranted,
+        clear(),
+        EffectOutcome::Drained,
+        EffectOutcome::Recorded,
+    ]
+    .into_iter();
+    let mut state = handle_event(
+        &staged_state(now(NOON, 0)),
+        Event::Command(CommandEvent::Requested(sample_command())),
+    );
+    while state.phase.name() != phase {
+        assert_eq!(state.command_turn(&own_caller()), CommandTurn::Waiting);
+        state = complete_effect(&state, outcomes.next().unwrap());
+    }
+    state
+}
+
+fn restart_agent(state: State, in_boot: u32) -> State {
+    resume(state, &boot(in_boot), &policy("web-1"), now(NOON, 1000)).state
+}
+
+#[test]
+fn only_the_caller_runs_and_ends_its_command_and_nothing_is_installed() {
+    let other = CommandCaller("bus:1.8".to_owned());
+    let second = Event::Command(CommandEvent::Requested(Command {
+        caller: other.clone(),
+        ..sample_command()
+    }));
+    assert_eq!(
+        handle_event(&advance_to_phase("queued"), second.clone()).command,
+        Some(sample_command())
+    );
+    let mut state = restart_agent(advance_to_phase("running"), 1);
+    for event in [
+        second,
+        Event::Command(CommandEvent::Ended(other.clone())),
+        Event::Admin(AdminRequest::Cancel),
+    ] {
+        state = handle_event(&state, event);
+        assert_eq!(
+            (state.command_turn(&own_caller()), state.command_turn(&other)),
+            (CommandTurn::Go, CommandTurn::Over)
+        );
+    }
+    let state = handle_event(&state, Event::Command(CommandEvent::Ended(own_caller())));
+    assert_eq!(
+        (state.phase.name(), state.command_turn(&own_caller())),
+        ("restoring", CommandTurn::Ending)
+    );
+    assert_eq!(state.phase.job_holding_slot().unwrap().plan, None);
+}
+
+#[test]
+fn command_aborted_before_it_runs_is_cleaned_up() {
+    for (phase, next) in [
+        ("queued", "leaving"),
+        ("preflight", "releasing"),
+        ("draining", "returning"),
+        ("recording", "returning"),
+    ] {
+        for state in [
+            handle_event(
+                &advance_to_phase(phase),
+                Event::Command(CommandEvent::Ended(own_caller())),
+            ),
+            handle_event(
+                &advance_to_phase(phase),
+                Event::Command(CommandEvent::Disconnected(own_caller())),
+            ),
+            handle_event(&advance_to_phase(phase), Event::Admin(AdminRequest::Cancel)),
+            restart_agent(advance_to_phase(phase), 2),
+        ] {
+            assert_eq!((state.phase.name(), state.command), (next, None), "{phase}");
+        }
+    }
+    let refused = complete_effect(
+        &advance_to_phase("draining"),
+        EffectOutcome::HookFailed("busy".to_owned()),
+    );
+    assert_eq!((refused.phase.name(), refused.command), ("returning", None));
+}
+
+#[test]
+fn slot_is_kept_after_the_caller_disconnects_until_a_cancel_or_reboot() {
+    let lost = restart_agent(
+        handle_event(
+            &advance_to_phase("running"),
+            Event::Command(CommandEvent::Disconnected(own_caller())),
+        ),
+        1,
+    );
+    assert_eq!(explain(&lost, &policy("web-1"), now(NOON, 1000)).verdict.code, "command-lost");
+    assert_eq!(handle_event(&lost, Event::Admin(AdminRequest::Cancel)).phase.name(), "restoring");
+    assert_eq!(restart_agent(lost, 2).phase.name(), "restoring");
+}
+
+#[test]
+fn reboot_without_a_slot_is_reported_for_a_week_unless_locked_manually() {
+    let mut locked = GroupView::default();
+    locked.slots.holders.push(Holder {
+        node: policy("web-1").node,
+        name: "web-1".to_owned(),
+        nonce: String::new(),
+        since: wall(NOON),
+        reason: "a new disk".to_owned(),
+        release: None,
+        boot_id: String::new(),
+        expected_secs: 0,
+        overdue: false,
+    });
+    assert!(locked.slots.holders[0].is_manual());
+    let (free, steady) = (GroupView::default(), idle_state(now(NOON, 0)));
+    for (name, state, in_boot, lock_views, days, reported) in [
+        ("a bare reboot", &steady, 2, vec![&free], 6, true),
+        ("in the queue", &advance_to_phase("queued"), 2, vec![&free], 0, true),
+        ("locked too late", &steady, 2, vec![&free, &locked], 0, true),
+        ("long ago", &steady, 2, vec![&free], 7, false),
+        ("locked by hand", &steady, 2, vec![&locked, &free], 0, false),
+        ("only the agent restarted", &steady, 1, vec![&free], 0, false),
+        ("with a slot", &advance_to_phase("running"), 2, vec![&free], 0, false),
+    ] {
+        let outage = state.outage_at_startup(&boot(in_boot), wall(NOON));
+        let mut state = restart_agent(State { outage, ..state.clone() }, in_boot);
+        for view in lock_views {
+            state = handle_event(
+                &state,
+                Event::Store(Ok([("default".to_owned(), view.clone())].into())),
+            );
+        }
+        let also = explain(&state, &policy("web-1"), now(NOON + days * 86_400, 1000)).also;
+        assert_eq!(also.iter().any(|also| also.code == "down-without-slot"), reported, "{name}");
+    }
+}
