@@ -94,7 +94,7 @@ pub fn scan_processes(proc: &Path) -> Result<StaleScan, ScanError> {
             .map_err(failed(self_dir.join("ns/user")))?,
         mount_namespaces: Vec::new(),
         unchanged_cache: HashMap::new(),
-        maps_buffer: vec![0; 64 * 1024],
+        maps_buffer: Vec::new(),
     };
     let own_pid = std::process::id();
     let mut scan = StaleScan::default();
@@ -270,12 +270,13 @@ fn read_proc_file(path: &Path, buffer: &mut Vec<u8>) -> io::Result<usize> {
     let mut file = File::open(path)?;
     let mut length = 0;
     loop {
+        // Reading into a full or empty buffer would look like the end of the file.
+        if length == buffer.len() {
+            buffer.resize((2 * length).max(64 * 1024), 0);
+        }
         match file.read(&mut buffer[length..])? {
             0 => return Ok(length),
             more => length += more,
-        }
-        if length == buffer.len() {
-            buffer.resize(2 * length, 0);
         }
     }
 }
@@ -308,5 +309,11 @@ mod tests {
             may_be_same_file((makedev(0, 27), 36_112), layer),
             "a file on an overlay counts as unchanged"
         );
+    }
+
+    /// The scanner loses its buffer when a process exits in the middle of the scan.
+    #[test]
+    fn maps_are_read_into_an_empty_buffer() {
+        assert_ne!(read_proc_file(Path::new("/proc/self/maps"), &mut Vec::new()).unwrap(), 0);
     }
 }
