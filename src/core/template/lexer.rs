@@ -87,9 +87,8 @@ fn count_newlines(text: &str) -> usize {
 
 /// Strips the trim marker `- ` from the text after `{{`, and returns whether it was present.
 fn strip_trim_marker(after: &str) -> (&str, bool) {
-    let blank = |rest: &&str| rest.starts_with(char::is_whitespace);
-    match after.strip_prefix('-').filter(blank) {
-        Some(rest) => (&rest[1..], true),
+    match after.strip_prefix('-').and_then(|rest| rest.strip_prefix(char::is_whitespace)) {
+        Some(rest) => (rest, true),
         None => (after, false),
     }
 }
@@ -188,4 +187,12 @@ fn lex_string_literal(text: &str) -> Result<(String, usize), TemplateErrorKind> 
         }
     }
     Err(TemplateErrorKind::UnterminatedString)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn trim_marker_may_be_followed_by_multibyte_whitespace() {
+        assert_eq!(super::strip_trim_marker("-\u{a0}.x"), (".x", true));
+    }
 }
