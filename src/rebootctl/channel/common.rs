@@ -40,8 +40,3 @@ pub(super) async fn installed_release_set() -> Result<ReleaseSet, CliError> {
     let (id, codename, archives) = (distribution.id, distribution.codename, Vec::new());
     Ok(ReleaseSet { distribution: id, codename, arch, archives, packages, image: None })
 }
-
-pub(super) fn print_result(text: &str) -> Result<u8, CliError> {
-    io::stdout().write_all(text.as_bytes())?;
-    Ok(0)
-}

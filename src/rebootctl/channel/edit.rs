@@ -20,9 +20,12 @@ use super::{
     args::{
         AddReleaseArgs, ChannelReleaseArgs, ReleaseContentArgs, RolloutChange, RolloutScheduleArgs,
     },
-    common::{installed_release_set, open_publisher, print_result},
+    common::{installed_release_set, open_publisher},
 };
-use crate::{error::CliError, output::OutputFormat};
+use crate::{
+    error::CliError,
+    output::{OutputFormat, print_json, print_text},
+};
 
 impl RolloutScheduleArgs {
     fn to_schedule(self, now: Timestamp) -> RolloutSchedule {
@@ -75,7 +78,7 @@ pub(super) async fn add_release(
     publisher.put_release(&release)?;
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
-    print_result(&format!(
+    print_text(&format!(
         "release {version} is in {}: {count} packages{image} for {}; publish the channel\n",
         args.channel,
         systems.join(", ")
@@ -154,7 +157,7 @@ pub(super) async fn promote_release(
     listing.promote(&source, version, pace.to_rollout(now))?;
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
-    print_result(&format!("release {version} is in {to}; publish the channel\n"))
+    print_text(&format!("release {version} is in {to}; publish the channel\n"))
 }
 
 pub(super) async fn change_rollout(
@@ -184,7 +187,7 @@ pub(super) async fn change_rollout(
     };
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
-    print_result(&format!("{message}; publish the channel\n"))
+    print_text(&format!("{message}; publish the channel\n"))
 }
 
 pub(super) async fn recall_release(
@@ -216,7 +219,7 @@ pub(super) async fn recall_release(
         None => String::new(),
     };
     publisher.commit(now).await?;
-    print_result(&format!("{version} is recalled from {names}; publish the channel\n{missing}"))
+    print_text(&format!("{version} is recalled from {names}; publish the channel\n{missing}"))
 }
 
 pub(super) async fn lift_barrier(
@@ -228,7 +231,7 @@ pub(super) async fn lift_barrier(
     let change = |listing: &mut ChannelListing| listing.lift_barrier(version);
     let (mut publisher, changed) = edit_listings(dir, version, only, change)?;
     publisher.commit(now).await?;
-    print_result(&format!(
+    print_text(&format!(
         "{version} is no longer a barrier in {}; publish the channel\n",
         changed.join(", ")
     ))
@@ -274,11 +277,10 @@ pub(super) fn show_channels(
     let listings =
         names.iter().map(|name| publisher.listing(name)).collect::<Result<Vec<_>, _>>()?;
     if output == OutputFormat::Json {
-        let text = serde_json::to_string_pretty(&json!({ "channels": listings }));
-        return print_result(&(text.map_err(std::io::Error::from)? + "\n"));
+        return print_json(&json!({ "channels": listings }));
     }
     let texts: Vec<String> = listings.iter().map(|listing| format_listing(listing, now)).collect();
-    print_result(&texts.join("\n"))
+    print_text(&texts.join("\n"))
 }
 
 /// Formats a channel's releases as text, newest first.

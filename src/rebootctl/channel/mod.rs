@@ -18,10 +18,10 @@ use lockkeeper_publish::{ChannelDirLock, ChannelPublisher, PublishError, Signatu
 
 use self::{
     args::{ChannelArgs, ChannelCommand},
-    common::{installed_release_set, open_publisher, print_result},
+    common::{installed_release_set, open_publisher},
 };
 use super::error::CliError;
-use crate::output::OutputFormat;
+use crate::output::{OutputFormat, print_json, print_text};
 
 /// `channel refresh` warns when the signatures of the releases expire within this time.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(45 * 24 * 60 * 60);
@@ -49,7 +49,7 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
             let keys = (root_keys, threshold);
             ChannelPublisher::create(dir, &channels, keys, SignatureLifetimes::default(), now)
                 .await?;
-            print_result(&format!(
+            print_text(&format!(
                 "created {} with the channels {}\n\
                  directory to publish: public/\n\
                  trusted root to install on the nodes: public/metadata/1.root.json\n\
@@ -60,7 +60,7 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
         }
         ChannelCommand::Set => {
             let set = installed_release_set().await?;
-            print_result(&(serde_json::to_string_pretty(&set).map_err(io::Error::from)? + "\n"))
+            print_json(&set)
         }
         ChannelCommand::Add(args) => edit::add_release(dir, *args, now).await,
         ChannelCommand::Promote { release, from, to, pace } => {
@@ -85,7 +85,7 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
                 "warning: the releases' signatures expire at {until}: run this command once on the machine \
                     that has keys/release.pem\n"
             );
-            print_result(&format!(
+            print_text(&format!(
                 "the signatures are renewed; publish the channel\n{}",
                 if expires_soon { &warning } else { "" }
             ))
@@ -93,7 +93,7 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
         ChannelCommand::RenewRoot { replace, key } => {
             let replace: Vec<_> = replace.into_iter().map(Into::into).collect();
             let version = open_publisher(dir)?.renew_root(&replace, &key, now).await?;
-            print_result(&format!("root {version} is signed; publish the channel\n"))
+            print_text(&format!("root {version} is signed; publish the channel\n"))
         }
         ChannelCommand::Verify { source, root } => source::verify_channel(&source, &root).await,
         ChannelCommand::Publish { target } => publish::publish(dir, &target).await,

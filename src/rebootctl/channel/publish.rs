@@ -12,8 +12,7 @@ use lockkeeper_publish::bucket::{self, Bucket, Caching};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::common::print_result;
-use crate::error::CliError;
+use crate::{error::CliError, output::print_text};
 
 /// The subdirectories of `public/` that are published.
 const PUBLISHED_DIRS: [&str; 2] = ["targets", "metadata"];
@@ -42,7 +41,7 @@ pub(super) async fn publish(dir: &Path, target: &str) -> Result<u8, CliError> {
     } else {
         publish_to_directory(&public, target)?
     };
-    print_result(&format!("{target} is up to date: {summary}\n"))
+    print_text(&format!("{target} is up to date: {summary}\n"))
 }
 
 /// Fails if `target` has changes that this directory lacks: made from another copy of the

@@ -13,8 +13,8 @@ use lockkeeper_host::clock;
 use lockkeeper_publish::mirror::{MirrorStats, mirror_channel};
 use url::Url;
 
-use super::{common::print_result, edit::format_listing};
-use crate::error::CliError;
+use super::edit::format_listing;
+use crate::{error::CliError, output::print_text};
 
 /// The location of a published channel: an HTTP server or a local directory.
 enum ChannelLocation {
@@ -77,14 +77,12 @@ pub(super) async fn verify_channel(source: &str, root: &Path) -> Result<u8, CliE
         }
         text.push_str(&format_listing(&listing, clock::wall()));
     }
-    print_result(&text)
+    print_text(&text)
 }
 
 pub(super) async fn mirror_to(source: &str, to: &Path, root: &Path) -> Result<u8, CliError> {
     let (channel, MirrorStats { downloaded: new, already_present: known }) =
         ChannelLocation::parse(source)?.mirror(root, to).await?;
     let until = channel.expires();
-    print_result(&format!(
-        "{new} files downloaded, {known} already present; signed until {until}\n"
-    ))
+    print_text(&format!("{new} files downloaded, {known} already present; signed until {until}\n"))
 }
