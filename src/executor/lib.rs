@@ -10,7 +10,6 @@ mod context;
 pub mod cycle;
 mod error;
 mod image_arrival;
-pub mod images;
 mod lock;
 mod object;
 pub mod packages;

@@ -243,5 +243,5 @@ fn window_status(policy: &Policy, now: Now, job: &Job) -> Option<WindowStatus> {
 }
 
 fn describe_start_time(next: Option<jiff::Timestamp>) -> String {
-    next.map_or_else(|| "never".to_owned(), |at| format!("at {at}"))
+    next.map_or_else(|| "in more than a year, if ever".to_owned(), |at| format!("at {at}"))
 }

@@ -128,7 +128,7 @@ pub enum SnapshotObstacle {
     /// A state directory that must survive a rollback is on the root file system.
     #[error(
         "{0} is on the root file system and would be rolled back with it; mount a separate subvolume or volume \
-            there (docs/packages.md says how)"
+            there (docs/snapshots.md says how)"
     )]
     StateInside(PathBuf),
     /// etcd's data directory is on the root file system. An etcd member must never lose data that

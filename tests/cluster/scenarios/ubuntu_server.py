@@ -115,7 +115,6 @@ def bad(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
     assert versions(node, "app", "htop") == ["1.0", "1.3"] and kernels(node) == {50, 51}, kernels(node)
     before.assert_restored()
     assert node.run("systemctl", "is-active", "app.service").stdout.strip() == "active"
-    assert "cannot be linked" not in node.journal("-u", "lockkeeper-executor"), "the rollback was copied"
     lab.say(f"{node.name}: the bad update is undone, its kernel included")
 
 

@@ -58,7 +58,7 @@ const OPTION_NOTES: [(&str, &str); 19] = [
         "not needed: packages that apt cannot resolve are kept back, with the reason",
     ),
     ("IgnoreAppsRequireRestart", "services that use replaced files are restarted after the update"),
-    ("Keep-Debs-After-Install", "the earlier packages are kept until the update is confirmed"),
+    ("Keep-Debs-After-Install", "the previous packages are kept for packages.keep_rollback"),
     ("DevRelease", DEV_RELEASE_NOTE),
     ("Postpone-For-Days", "a fleet can follow a canary instead (canary.follow, canary.soak)"),
 ];

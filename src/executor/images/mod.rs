@@ -1,1 +1,0 @@
-//! Staging, trial boots, confirmation and rollback of system images in image slots.
