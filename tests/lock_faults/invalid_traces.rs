@@ -263,12 +263,12 @@ const VIOLATION_CASES: [ViolationCase; 26] = [
         s.delete("groups/g/queue/a");
         s.commit();
     }),
-    ("history does not tell", |s| {
+    ("history must get an entry exactly when", |s| {
         s.write_admission("g", "a");
         s.trace.get_mut(&(s.revision + 1)).unwrap().retain(|c| !c.key.contains("history"));
         s.commit();
     }),
-    ("history was written over", |s| {
+    ("history was overwritten", |s| {
         let token = s.admit(&["g"], "a");
         s.declare_intent("a", &Intent::Release(token));
         s.write_release("g", "a");
@@ -314,5 +314,5 @@ fn partial_admission_or_release_across_groups_is_detected() {
     kept.enqueue(&["f", "g"], "a");
     let token = kept.admit(&["f", "g"], "a");
     kept.release(&["f"], "a", token);
-    assert_violation(&kept, "gave back only some of its slots and has 1 of 2");
+    assert_violation(&kept, "released only some of its slots and still has 1 of 2");
 }

@@ -91,7 +91,7 @@ async fn a_tampered_deb_is_refused_with_nothing_changed_and_restaging_repairs_it
     bytes[middle] ^= 1;
     fs::write(&deb, bytes).unwrap();
     let reason = refusal_reason(apply(&system, &plan.id).await);
-    assert!(reason.contains("alpha_all.deb does not have the digest of 1.1"), "{reason}");
+    assert!(reason.contains("alpha_all.deb does not match the digest of version 1.1"), "{reason}");
     assert_eq!((system.versions(), system.read("var/lib/dpkg/status")), before);
 
     stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
@@ -327,13 +327,13 @@ async fn a_plan_found_again_from_other_versions_is_refused_until_they_are_saved(
     let again = check_for_plan(&system).await;
     assert_eq!((&again.id, again.packages[0].from.as_deref()), (&first.id, Some("1.0.5")));
     let reason = refusal_reason(apply(&system, &again.id).await);
-    assert!(reason.contains("its rollback leads to other versions"), "{reason}");
+    assert!(reason.contains("its rollback would restore other versions"), "{reason}");
     assert_eq!(system.versions(), before);
 
     let RollbackReport::Impossible { reason } = roll_back(&system, &again.id).await else {
         panic!("the rollback should be impossible");
     };
-    assert_eq!(reason, "what was secured is not what the plan has replaced");
+    assert_eq!(reason, "the saved packages are not the versions that the plan replaced");
     assert_eq!(system.versions(), before);
 
     check_and_stage(&system).await;
@@ -398,7 +398,7 @@ async fn a_plan_selected_under_other_rules_may_finish_but_not_start() {
     assert_eq!(blocker_under("of the test"), None);
     assert!(find_blocker(None).unwrap().contains("the configuration cannot be read"));
     let why = blocker_under("others").unwrap();
-    assert!(why.contains("was not chosen by the rules in force"), "{why}");
+    assert!(why.contains("was not selected under the current configuration"), "{why}");
     fs::remove_file(layout.plan_dir(&plan.id).join("chosen.json")).unwrap();
     assert!(blocker_under("of the test").is_some(), "the plan's selection rules are unknown");
     plans::set_attempts(layout, &plan.id, Direction::Apply, 1).unwrap();
@@ -417,11 +417,11 @@ async fn the_refusal_names_a_package_that_was_held_or_removed_after_staging() {
     let plan = check_and_stage(&system).await;
     system.apt_mark(&["hold", "gamma"]);
     let reason = refusal_reason(apply(&system, &plan.id).await);
-    assert!(reason.contains("gamma is on hold; apt would go without gamma:all=1.1"), "{reason}");
+    assert!(reason.contains("gamma is on hold; apt would proceed without gamma:all=1.1"), "{reason}");
 
     let (_archive, system) = system_with_updates();
     let plan = check_and_stage(&system).await;
     run(system.dpkg().args(["--remove", "gamma"]));
     let reason = refusal_reason(apply(&system, &plan.id).await);
-    assert!(reason.contains("gamma was removed; apt would go without"), "{reason}");
+    assert!(reason.contains("gamma was removed; apt would proceed without"), "{reason}");
 }

@@ -252,7 +252,7 @@ async fn a_statoverride_for_a_deleted_user_is_reported_before_the_drain() {
     );
     let why = find_blocker().await.unwrap();
     assert!(
-        why.contains("nagios") && why.ends_with("dpkg-statoverride --remove /usr/lib/my file"),
+        why.contains("nagios") && why.ends_with("dpkg-statoverride --remove /usr/lib/my file`"),
         "{why}"
     );
 }

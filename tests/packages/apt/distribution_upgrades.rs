@@ -104,7 +104,7 @@ async fn confirming_the_upgrade_allows_the_remaining_packages_of_the_new_release
         release_upgrade::store_state(layout, &state).unwrap();
         result
     };
-    assert!(confirm_upgrade().unwrap_err().to_string().contains("still is bookworm"));
+    assert!(confirm_upgrade().unwrap_err().to_string().contains("still runs bookworm"));
     system.write("etc/os-release", TRIXIE);
     assert_eq!(confirm_upgrade(), Ok(true));
     let (planned, why) = check_origins(&system, Origins::Distribution).await;

@@ -56,6 +56,6 @@ async fn a_package_comes_only_from_an_allowed_archive_if_another_has_the_same_ve
         assert_eq!(report.plan, None, "apt would download the vendor's file");
         let [kept] = &report.kept_back[..] else { panic!("{report:?}") };
         assert_eq!((kept.name.as_str(), kept.why.code.as_str()), ("own", "origin"));
-        assert!(kept.why.text.contains("name its source before the others"), "{kept:?}");
+        assert!(kept.why.text.contains("list that archive's source before the others"), "{kept:?}");
     }
 }

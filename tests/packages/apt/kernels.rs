@@ -126,7 +126,7 @@ async fn an_interrupted_kernel_removal_is_resumed() {
     KernelHistory::new("6.8.0-4-generic").store(layout).unwrap();
     system.write("cut", "");
     let error = remove_old_kernels(&system).await.unwrap_err();
-    assert!(error.to_string().contains("is still there"), "{error}");
+    assert!(error.to_string().contains("is still installed"), "{error}");
     let pending = KernelHistory::load(layout).unwrap().unwrap().being_removed;
     assert_eq!(pending.len(), 4, "{pending:?}");
     let broken = system.versions().into_values().any(|status| !status.starts_with("ii"));

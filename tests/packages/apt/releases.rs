@@ -228,7 +228,7 @@ async fn exactly_the_release_is_installed_and_then_reported_as_current() {
     assert_eq!(version_changes(&plan), ["alpha 1.0 1.1"]);
     assert_eq!(
         kept_back_by_release(&report),
-        ["beta 1.2: release 1.0.0 of stable does not have it"]
+        ["beta 1.2: release 1.0.0 of stable does not include this package"]
     );
     assert_eq!((current_release(&release), release.target), (None, Some(Version::new(1, 0, 0))));
     let release = fixture.update().await;
@@ -239,7 +239,7 @@ async fn exactly_the_release_is_installed_and_then_reported_as_current() {
         kept_back_by_release(&report),
         [
             "alpha 1.2: release 1.0.0 of stable has 1.1",
-            "beta 1.2: release 1.0.0 of stable does not have it"
+            "beta 1.2: release 1.0.0 of stable does not include this package"
         ]
     );
 }
@@ -282,7 +282,7 @@ async fn a_package_whose_digest_differs_from_the_release_is_kept_back() {
     fixture.publish_packages("1.0.0", vec![swapped, fixture.archive_package("beta", "1.1")]).await;
     let (report, _) = fixture.check().await;
     assert_eq!(version_changes(report.plan.as_ref().unwrap()), ["beta 1.0 1.1"]);
-    let expected = "the archive's file of it is not the one that release 1.0.0 of stable has";
+    let expected = "the package file in the archive does not match the digest in release 1.0.0 of stable";
     assert!(
         kept_back_by_release(&report).iter().any(|kept| kept.ends_with(expected)),
         "{:?}",
@@ -368,7 +368,7 @@ async fn expired_channel_metadata_blocks_all_installs() {
     assert_eq!(find_blocker(expiry - Duration::from_secs(1)), None);
     let blocker = find_blocker(expiry).unwrap();
     assert!(
-        blocker.starts_with("the channel that release 1.0.0 is of has expired at "),
+        blocker.starts_with("the channel metadata for release 1.0.0 expired at "),
         "{blocker}"
     );
     // Metadata is valid for two weeks, so metadata signed three weeks ago has expired.
@@ -377,9 +377,9 @@ async fn expired_channel_metadata_blocks_all_installs() {
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
     let problem = release.problem.unwrap();
-    assert!(problem.contains("it has expired"), "{problem}");
+    assert!(problem.contains("the signatures have expired"), "{problem}");
     assert!(
-        kept_back_by_release(&report).iter().all(|kept| kept.contains("is not believed any more"))
+        kept_back_by_release(&report).iter().all(|kept| kept.contains("is no longer trusted"))
     );
 }
 
@@ -391,7 +391,7 @@ async fn a_rolled_back_release_is_not_offered_to_the_node_again() {
     channel::deny_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
-    let expected = "1.0.0 failed on this node (`rebootctl allow 1.0.0` lets it be tried again)";
+    let expected = "1.0.0 failed on this node (run `rebootctl allow 1.0.0` to try it again)";
     assert_eq!(release.held, [expected]);
     let denials = fixture.places().load_history().unwrap().denials();
     assert_eq!(denials, [(Version::new(1, 0, 0), [plan.id.clone()].into())].into());
@@ -489,9 +489,9 @@ async fn a_plan_does_not_start_if_its_release_is_recalled_or_it_has_no_release()
     let (report, _) = fixture.check().await;
     assert_eq!(report.plan, None, "the recalled release must no longer be planned");
     let blocker = find_blocker().unwrap();
-    assert_eq!(blocker, "release 1.0.0 is not on offer here any more: check again");
+    assert_eq!(blocker, "release 1.0.0 is no longer offered to this node: run `rebootctl check`");
     plans::store_plan(layout, &plan, RULES_ID, None).unwrap();
-    assert!(find_blocker().unwrap().contains("it is of no release"));
+    assert!(find_blocker().unwrap().contains("the plan belongs to no release"));
 }
 
 #[tokio::test]
@@ -547,7 +547,7 @@ async fn a_node_without_image_slots_installs_only_the_packages_of_a_release() {
         .await;
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
-    let expected = "image 12.9 needs a machine that is ready for slots: rebootctl slots adopt";
+    let expected = "image 12.9 needs image slots, which this machine does not have yet: run rebootctl slots adopt";
     assert_eq!(release.held, [expected]);
     assert_eq!(release.current, None);
     let packages = vec![fixture.archive_package("alpha", "1.1")];

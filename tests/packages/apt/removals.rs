@@ -74,7 +74,7 @@ async fn a_package_removed_by_an_update_is_restored_with_its_auto_mark() {
     let (archive, system) = library_transition();
     let refused = check_with(&system.layout, |_| {}).await.unwrap();
     assert_eq!(refused.plan, None);
-    assert_eq!(kept_back_lines(&refused), ["web 2: removes: it would have libold removed"]);
+    assert_eq!(kept_back_lines(&refused), ["web 2: removes: it would remove libold"]);
 
     system.write("etc/libold.conf", "edited\n");
     let before = package_state(&system);
@@ -133,7 +133,7 @@ async fn an_unremovable_package_keeps_back_only_the_updates_that_conflict_with_i
     let denied =
         check_with_removals(&system, |packages| packages.deny = vec!["old".to_owned()]).await;
     assert_eq!(version_changes(denied.plan.as_ref().unwrap()), ["solo 1 2"]);
-    let old = "it would have old removed; of old, packages.deny names it";
+    let old = "it would remove old; old cannot be removed: packages.deny names it";
     assert_eq!(kept_back_lines(&denied), [core, &format!("tool 2: removes: {old}")]);
 
     system.apt_mark(&["hold", "old"]);

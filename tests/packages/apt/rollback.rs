@@ -120,7 +120,7 @@ async fn a_damaged_saved_package_blocks_the_rollback_until_restaging_repairs_it(
     let before = package_state(&system);
     let report = roll_back(&system, &plan.id).await;
     let RollbackReport::Impossible { reason } = report else { panic!("{report:?}") };
-    assert!(reason.contains("alpha_all.deb does not have the digest of 1.0"), "{reason}");
+    assert!(reason.contains("alpha_all.deb does not match the digest of version 1.0"), "{reason}");
     assert_eq!(package_state(&system), before);
 
     stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();

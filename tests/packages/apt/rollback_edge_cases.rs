@@ -74,13 +74,13 @@ async fn a_later_package_that_depends_on_the_update_blocks_the_rollback() {
     ]);
     system.apt(&["update"]);
     for (package, expected) in [
-        ("own", "is needed by own: apt would roll back without alpha:all=1.0"),
+        ("own", "are needed by own: apt would roll back without alpha:all=1.0"),
         ("other", "other : Depends: delta"),
     ] {
         system.apt(&["install", package]);
         let before = package_state(&system);
         let reason = impossible_reason(roll_back(&system, &plan.id).await);
-        assert!(reason.starts_with("what the update has brought is needed"), "{reason}");
+        assert!(reason.starts_with("packages from the update are needed"), "{reason}");
         assert!(reason.contains(expected), "{reason}");
         assert_eq!(package_state(&system), before);
         system.apt(&["remove", package]);

@@ -213,12 +213,12 @@ async fn updates_that_apt_cannot_install_are_kept_back_with_a_reason() {
     let expected = ["app 1 2 unmet", "lib 1 2 held", "solo 1 2 unmet", "tool 1 2 removes"];
     assert_eq!(kept_back_lines(&report), expected);
     let tool = &report.kept_back[3].why.text;
-    assert_eq!(tool, "it would have old removed");
+    assert_eq!(tool, "it would remove old");
     let text = |index: usize| report.kept_back[index].why.text.as_str();
     // apt reports only the first unmet dependency.
     assert!(text(0).starts_with("Depends: lib (>= 2) but 1 "), "{}", text(0));
     assert!(
-        text(0).ends_with("; of lib, it is on hold (apt-mark unhold lifts that)"),
+        text(0).ends_with("; lib is kept back: it is on hold (`apt-mark unhold` releases it)"),
         "{}",
         text(0)
     );
@@ -237,13 +237,13 @@ async fn at_most_one_of_two_conflicting_updates_is_planned() {
     assert_eq!(planned_changes(&report), taken);
     if taken.is_empty() {
         assert_eq!(kept_back_lines(&report), ["one 1 2 removes", "two 1 2 removes"]);
-        assert_eq!(report.kept_back[0].why.text, "another update would have it removed");
+        assert_eq!(report.kept_back[0].why.text, "another update would remove it");
     } else {
         assert_eq!(
             (taken, kept_back_lines(&report)),
             (vec!["one 1 2".into()], vec!["two 1 2 removes".into()])
         );
-        assert_eq!(report.kept_back[0].why.text, "it would have one removed");
+        assert_eq!(report.kept_back[0].why.text, "it would remove one");
     }
 }
 
@@ -259,7 +259,7 @@ async fn deny_and_allow_lists_keep_back_packages_and_their_dependants() {
     assert_eq!(line_for(&report, "lib"), "lib 1 2 denied");
     assert_eq!(line_for(&report, "app"), "app 1 2 needs");
     let app = &report.kept_back[0].why.text;
-    assert_eq!(app, "Depends: lib (>= 2) but 1 is to be installed; of lib, packages.deny names it");
+    assert_eq!(app, "Depends: lib (>= 2) but 1 is to be installed; lib is kept back: packages.deny names it");
 
     let report = check_report(&system, |packages| packages.allow = vec!["lib".to_owned()]).await;
     assert_eq!(planned_changes(&report), ["lib 1 2"]);
@@ -346,7 +346,7 @@ async fn an_update_is_not_blamed_for_a_removal_that_another_update_needs() {
     let report = check_report(&system, |_| {}).await;
     assert_eq!(kept_back_lines(&report), ["alpha 1 2 unmet", "beta 1 2 removes"]);
     assert!(report.kept_back[0].why.text.contains("recommends"), "{report:?}");
-    assert_eq!(report.kept_back[1].why.text, "it would have victim removed");
+    assert_eq!(report.kept_back[1].why.text, "it would remove victim");
 }
 
 #[tokio::test]
@@ -384,7 +384,7 @@ async fn a_follower_plans_only_versions_that_the_canary_has_verified() {
     };
     let layout = &debian.system.layout;
     let error = check::check(layout, &rules, None, None).await.unwrap_err().to_string();
-    assert!(error.contains("what canary has verified is not known"), "{error}");
+    assert!(error.contains("the versions verified by group canary are not known"), "{error}");
 
     let report = check::check(layout, &rules, Some(SoakedVersions::default()), None).await.unwrap();
     assert_eq!(planned_changes(&report), Vec::<String>::new());

@@ -94,7 +94,7 @@ impl BtrfsNode {
         assert!(!plans::is_staged(&self.system.layout, &plan.id));
         assert!(plans::arranged_snapshot(&self.system.layout, &plan.id).unwrap().is_none());
         let text = error.to_string();
-        let text = text.strip_prefix("packages.snapshot does not suit this machine: ");
+        let text = text.strip_prefix("packages.snapshot cannot be used on this machine: ");
         text.unwrap().to_owned()
     }
 }
@@ -150,7 +150,7 @@ async fn a_snapshot_rollback_boots_the_exact_previous_root_and_keeps_lockkeeper_
             .await
             .unwrap();
     assert_eq!(problems.len(), 1, "{problems:?}");
-    assert!(problems[0].contains("has to reboot"), "{problems:?}");
+    assert!(problems[0].contains("must reboot"), "{problems:?}");
 
     disk.simulate_boot();
     assert_eq!(system.versions(), versions);
@@ -358,23 +358,23 @@ async fn a_layout_that_would_roll_back_too_much_or_too_little_blocks_a_snapshot(
 
     unmount("var/lib/lockkeeper");
     let why = node.snapshot_blocker().await;
-    assert!(why.contains("var/lib/lockkeeper lies on the root"), "{why}");
+    assert!(why.contains("var/lib/lockkeeper is on the root file system"), "{why}");
     disk.mount_subvolume("@agent", &root.join("var/lib/lockkeeper"));
 
     fs::create_dir(root.join("var/lib/lockkeeper-hub")).unwrap();
     let why = node.snapshot_blocker().await;
-    assert!(why.contains("var/lib/lockkeeper-hub lies on the root"), "{why}");
+    assert!(why.contains("var/lib/lockkeeper-hub is on the root file system"), "{why}");
     fs::remove_dir(root.join("var/lib/lockkeeper-hub")).unwrap();
 
     fs::create_dir(root.join("var/lib/etcd")).unwrap();
     let why = node.snapshot_blocker().await;
-    assert!(why.contains("a member of etcd"), "{why}");
+    assert!(why.contains("this etcd member"), "{why}");
     mount_new_subvolume("@etcd", "var/lib/etcd");
     fs::write(disk.top_level().join("@etcd/db"), "").unwrap();
 
     mount_new_subvolume("@boot", "boot");
     let why = node.snapshot_blocker().await;
-    assert!(why.starts_with("/boot does not lie on the root"), "{why}");
+    assert!(why.starts_with("/boot is not on the root file system"), "{why}");
     unmount("boot");
 
     system.write("proc/swaps", &format!("Filename\n{} file 1 0 -2\n", root.join("swap").display()));
@@ -459,15 +459,15 @@ async fn an_lvm_snapshot_is_rejected_for_an_unsupported_file_system_or_mount_lay
     }
     let why = check(&layout).await;
     assert!(
-        why.ends_with("/boot lies on the root; it has to be a file system of its own"),
+        why.ends_with("/boot is on the root file system; it has to be a separate file system"),
         "{why}"
     );
     tmpfs("boot");
     let why = check(&layout).await;
-    assert!(why.contains("var/lib/lockkeeper lies on the root and would be taken back"), "{why}");
+    assert!(why.contains("var/lib/lockkeeper is on the root file system and would be rolled back"), "{why}");
     tmpfs("usr");
     let why = check(&layout).await;
-    assert!(why.contains("/usr does not lie on the root"), "{why}");
+    assert!(why.contains("/usr is not on the root file system"), "{why}");
 }
 
 #[tokio::test]

@@ -85,5 +85,5 @@ async fn a_security_update_is_planned_even_if_another_archive_has_the_same_file(
     let report = ubuntu.check_origins(migrated).await;
     assert_eq!(report.plan, None);
     let fixed = report.kept_back.iter().find(|kept| kept.name == "fixed").unwrap();
-    assert!(fixed.why.text.contains("as another file"), "{fixed:?}");
+    assert!(fixed.why.text.contains("as a different file"), "{fixed:?}");
 }

@@ -73,7 +73,7 @@ async fn a_package_that_no_trusted_key_has_signed_is_not_staged() {
         let plan = check(&system.layout).await.unwrap().plan.unwrap();
         let staged = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await;
         let error = staged.unwrap_err().to_string();
-        assert!(error.contains("alpha.noarch.rpm has no good signature"), "{error}");
+        assert!(error.contains("alpha.noarch.rpm has no valid signature"), "{error}");
         assert!(!plans::is_staged(&system.layout, &plan.id));
         assert!(!system.layout.plan_dir(&plan.id).join("rpms").exists());
     }

@@ -137,7 +137,7 @@ async fn a_plan_found_again_from_other_versions_is_refused_with_its_outdated_rol
     let again = check(&system.layout).await.unwrap().plan.unwrap();
     assert_eq!(again.id, first.id);
     let reason = refusal_reason(apply(&system, &again.id).await);
-    assert!(reason.contains("its rollback leads to other versions"), "{reason}");
+    assert!(reason.contains("its rollback would restore other versions"), "{reason}");
     assert_eq!(system.packages(), before);
 }
 

@@ -163,7 +163,7 @@ async fn the_last_good_file_is_kept_while_etcd_is_down_or_the_check_fails() {
     bench.cluster.restart(0);
     bench.publish("a", "in-service").await;
     bench.wait_for_output("a=in-service\n").await;
-    bench.wait_for_log("all is well again").await;
+    bench.wait_for_log("all earlier problems are resolved").await;
 }
 
 #[tokio::test]
@@ -222,7 +222,7 @@ async fn values_with_special_characters_are_not_rendered_by_default() {
     let output = bench.run_once(&[]);
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        stderr(&output).contains("/service/b does not hold a plain word"),
+        stderr(&output).contains("/service/b is skipped, because its name or value contains special characters"),
         "{}",
         stderr(&output)
     );
@@ -252,8 +252,8 @@ async fn invalid_resources_are_reported_and_valid_ones_still_rendered() {
     assert_eq!(output.status.code(), Some(1));
     for part in [
         "unknown field `own`",
-        "root.toml: keys must name some, and not all there are",
-        "here.toml: dest must be the whole path of a file",
+        "root.toml: keys must list at least one key, and must not include the root key",
+        "here.toml: dest must be an absolute path to a file",
         "lost.tmpl",
     ] {
         assert!(stderr(&output).contains(part), "{part}: {}", stderr(&output));
@@ -292,7 +292,7 @@ async fn an_empty_replacement_etcd_takes_no_node_out_of_service() {
     drop(running);
     bench.cluster = Cluster::start(1).await;
     let _running = bench.start();
-    bench.wait_for_log("etcd does not list a, b any more").await;
+    bench.wait_for_log("etcd no longer lists a, b, but").await;
     bench.publish("a", "draining").await;
     bench.wait_for_output("a=draining\nb=in-service\n").await;
     bench.publish("b", "in-service").await;

@@ -145,7 +145,7 @@ async fn three_healthy_members_are_reported_healthy_in_text_and_json() {
     assert_eq!((report.exit_code, report.codes()), (0, vec!["etcd-well", "lock-well"]));
     let (text, _) = report.finding("etcd-well");
     let leader = cluster.leader().await;
-    assert!(text.ends_with(&format!("3 voting member(s), all well, 2 needed; m{leader} leads")));
+    assert!(text.ends_with(&format!("3 voting member(s), all healthy, 2 needed; m{leader} leads")));
     let (code, text) = rebootctl(&["doctor", "--endpoint", &endpoints[0]]).await;
     assert_eq!(code, 0, "{text}");
     assert!(text.starts_with("ok       etcd-well: etcd 3."), "{text}");
@@ -192,13 +192,13 @@ async fn a_lost_quorum_is_reported_and_the_suggested_recovery_works() {
     assert_eq!(report.exit_code, 6);
     assert_eq!(report.codes(), ["quorum-lost", "member-silent", "member-silent"]);
     let (text, commands) = report.finding("quorum-lost");
-    assert!(text.starts_with("1 of etcd's 3 voting members answer, 2 are needed"), "{text}");
+    assert!(text.starts_with("1 of etcd's 3 voting members respond, 2 are needed"), "{text}");
     let survivor = &cluster.endpoints()[0];
     let expected = [
         "systemctl start etcd  # on m1 (",
         "systemctl start etcd  # on m2 (",
         "cp -a /var/lib/etcd /var/lib/etcd.copy  # on m0 (",
-        "echo ETCD_FORCE_NEW_CLUSTER=true >> /etc/default/etcd  # on m0 (",
+        "echo ETCD_FORCE_NEW_CLUSTER=true >> /etc/default/etcd  # only on m0 (",
         "systemctl start etcd  # on m0 (",
         &format!("rebootctl status --endpoint {survivor}  # "),
     ];

@@ -71,7 +71,7 @@ fn errors_give_their_location_and_a_fix() {
     let table = [
         (
             "view.listen = \"[::]:1\"",
-            "1:15: view.listen: would show the whole network which machines lack updates; set view.token_file, or listen on 127.0.0.1 behind a proxy",
+            "1:15: view.listen: would show anyone on the network which machines lack updates; set view.token_file, or listen on 127.0.0.1 behind a proxy",
         ),
         (
             "notify.digest_at = \"late\"",
@@ -84,7 +84,7 @@ fn errors_give_their_location_and_a_fix() {
         ("lisen = \"[::]:1\"", "1:1: lisen: unknown key; did you mean \"listen\"?"),
         (
             "listen = \"localhost\"",
-            "1:10: listen: \"localhost\" is no address to listen at; write ADDRESS:PORT, such as \"127.0.0.1:3333\" or \"[::]:3333\"",
+            "1:10: listen: \"localhost\" is not a valid listen address; write ADDRESS:PORT, such as \"127.0.0.1:3333\" or \"[::]:3333\"",
         ),
         ("store = \"redb\"", "1:9: store: unknown store \"redb\"; write \"etcd\" or \"embedded\""),
         ("ticket_ttl = \"1s\"", "1:14: ticket_ttl: \"1s\" is too short; at least \"2s\""),
@@ -94,15 +94,15 @@ fn errors_give_their_location_and_a_fix() {
         ),
         (
             "[tls]\ncert_file = \"hub.crt\"\nkey_file = \"/k\"",
-            "2:13: tls.cert_file: \"hub.crt\" is not the whole path of a file; begin with \"/\"",
+            "2:13: tls.cert_file: \"hub.crt\" is not an absolute path; begin with \"/\"",
         ),
         (
             "[groups]\nweb = 2",
-            "2:1: groups: is for store = \"embedded\"; in etcd, use rebootctl set-max",
+            "2:1: groups: requires store = \"embedded\"; with etcd, use rebootctl set-max instead",
         ),
         (
             "store = \"embedded\"\n[groups]\nweb = 0",
-            "3:7: groups.web: is not 1 or more; write web = 2",
+            "3:7: groups.web: must be at least 1; write web = 2",
         ),
     ];
     for (text, expected) in table {
@@ -114,6 +114,6 @@ fn errors_give_their_location_and_a_fix() {
         }
     }
     let without_cert = load("[tls]\nclient_ca_file = \"/ca\"").unwrap_err();
-    assert_eq!(without_cert, ["2:18: tls.client_ca_file: needs tls.cert_file beside it"]);
+    assert_eq!(without_cert, ["2:18: tls.client_ca_file: also requires tls.cert_file"]);
     assert_eq!(load("[tls]\ncert_file = \"/c\"").unwrap_err().len(), 1);
 }

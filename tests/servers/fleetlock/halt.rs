@@ -88,8 +88,11 @@ async fn unsupported_queries_are_errors_instead_of_empty_results() {
     let server =
         ReplayServer::start([NOT_FOUND_RESPONSE.to_owned(), NOT_FOUND_RESPONSE.to_owned()]).await;
     let agent = client(&server.url);
-    for error in [agent.history("g").await.unwrap_err(), agent.node_records().await.unwrap_err()] {
-        assert!(error.to_string().contains("FleetLock cannot tell"), "{error}");
+    for (error, expected) in [
+        (agent.history("g").await.unwrap_err(), "FleetLock cannot tell"),
+        (agent.node_records().await.unwrap_err(), "FleetLock cannot list"),
+    ] {
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 
@@ -173,7 +176,7 @@ async fn without_halt_support_a_failed_machine_keeps_its_slot_until_resumed() {
     );
     let error = error.to_string();
     assert!(error.contains("web.service does not start"), "{error}");
-    assert!(error.contains("`rebootctl resume` on this machine"), "{error}");
+    assert!(error.contains("until you run `rebootctl resume` on it"), "{error}");
     assert_eq!(view_group(&agent()).await.slots.halt.unwrap().by, "web-a");
     agent().apply_change("g", &change(AdminOp::Resume)).await.unwrap();
     release().await.unwrap();

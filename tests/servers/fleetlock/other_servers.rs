@@ -255,7 +255,7 @@ async fn a_non_fleetlock_server_is_reported_with_its_response() {
         (page, "404 generic_http_404: 404 page not found"),
         (
             moved,
-            "301 generic_http_301: redirected to https://lock.example.com/; write that into the URL",
+            "301 generic_http_301: redirected to https://lock.example.com/; use that address in fleet_lock.url",
         ),
         (token, "401 generic_http_401: Unauthorized"),
     ] {
@@ -287,7 +287,7 @@ async fn an_unresponsive_server_times_out() {
     let url = format!("http://{}", listener.local_addr().unwrap());
     let server = FleetLockServer { timeout: Duration::from_millis(200), ..client_settings(&url) };
     let error = release(&SlotStore::FleetLock(FleetLockStore::new(&server))).await.unwrap_err();
-    assert_eq!(error.to_string(), format!("{url}: no answer in time"));
+    assert_eq!(error.to_string(), format!("{url}: the request timed out"));
 }
 
 #[tokio::test]

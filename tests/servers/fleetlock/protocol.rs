@@ -108,7 +108,7 @@ async fn a_client_can_neither_use_nor_release_a_manual_lock_on_its_id() {
     apply_admin_op(&store, AdminOp::Lock(by_hand)).await;
     let (kind, value) = lock(&url, "a", "g").await.problem();
     assert_eq!(kind, "failed_lock_queued");
-    assert_eq!(value, "an admin has taken a slot for this id: new disk");
+    assert_eq!(value, "an administrator has taken a slot for this id: new disk");
     assert_eq!(unlock(&url, "a", "g").await.status, 200);
     assert_eq!(holders(&store).await, ["a"], "the client cannot release a manual lock");
     apply_admin_op(&store, AdminOp::Unlock("a".to_owned())).await;

@@ -118,7 +118,7 @@ async fn with_tokens_configured_only_clients_with_a_valid_token_are_served() {
     std::fs::write(&client_token_file, "an-old-one-that-is-void").unwrap();
     let error = release(&server).await.unwrap_err();
     assert!(matches!(error, StoreError::Unusable { .. }));
-    assert!(error.to_string().contains("401 unauthorized: this server wants a token"), "{error}");
+    assert!(error.to_string().contains("401 unauthorized: this server requires a token"), "{error}");
     let missing_file = FleetLockServer {
         token_file: Some(secrets.0.path().join("lost")),
         ..client_settings(&url)
@@ -137,9 +137,9 @@ async fn the_client_trusts_only_a_server_certificate_from_its_ca() {
         |ca: &Path| FleetLockServer { ca_file: Some(ca.to_owned()), ..client_settings(&url) };
     release(&with_ca(&ours.ca_file)).await.unwrap();
     let error = release(&with_ca(&other.ca_file)).await.unwrap_err();
-    assert!(error.to_string().contains("its certificate is not accepted"), "{error}");
+    assert!(error.to_string().contains("the server's certificate is not accepted"), "{error}");
     let error = release(&client_settings(&url)).await.unwrap_err();
-    assert!(error.to_string().contains("its certificate is not accepted"), "{error}");
+    assert!(error.to_string().contains("the server's certificate is not accepted"), "{error}");
     let plain = FleetLockServer { url: url.replace("https", "http"), ..with_ca(&ours.ca_file) };
     assert!(release(&plain).await.is_err(), "plain HTTP must fail");
     let empty = secrets.write("empty", "");

@@ -208,7 +208,7 @@ async fn invalid_credential_files_and_settings_are_reported() {
                 endpoints: vec!["https://127.0.0.1:1".into(), "http://127.0.0.1:1".into()],
                 ..good.clone()
             },
-            "some endpoints of etcd are http and some https",
+            "the etcd endpoints mix http and https",
         ),
     ];
     for (access, expected) in cases {
@@ -412,5 +412,5 @@ async fn quorum_checks_use_the_same_credentials() {
     etcd.cluster.kill(1);
     etcd.cluster.leader().await;
     let Evidence::Yes { reasons } = store.store.quorum_risk(&own).await else { panic!() };
-    assert!(reasons[0].starts_with("etcd member m1 is not well"), "{reasons:?}");
+    assert!(reasons[0].starts_with("etcd member m1 is unhealthy"), "{reasons:?}");
 }

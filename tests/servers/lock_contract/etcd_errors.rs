@@ -55,7 +55,7 @@ async fn a_server_that_is_not_etcd_is_unusable() {
         {
             assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}");
             let message = error.to_string();
-            assert!(message.starts_with(&format!("{url}: what answers is not etcd")), "{message}");
+            assert!(message.starts_with(&format!("{url}: the server is not etcd")), "{message}");
         }
     }
 }

@@ -49,7 +49,7 @@ async fn a_dead_member_blocks_reboots_until_it_returns() {
     cluster.wait_until_ready().await;
     let reasons = risk_reasons(&store, &local_addrs).await;
     assert_eq!(reasons.len(), 1, "{reasons:?}");
-    assert!(reasons[0].starts_with("etcd member m2 is not well (http://127."), "{reasons:?}");
+    assert!(reasons[0].starts_with("etcd member m2 is unhealthy (http://127."), "{reasons:?}");
     assert!(reasons[0].ends_with("connection refused)"), "{reasons:?}");
     assert_eq!(
         store.check_voters_healthy(&local_addrs).await.unwrap_err().to_string(),
@@ -104,7 +104,7 @@ async fn a_frozen_member_is_unhealthy() {
     let frozen = if cluster.leader().await == 1 { 2 } else { 1 };
     cluster.freeze(frozen);
     let reasons = risk_reasons(&store, &local_addrs).await;
-    assert!(reasons[0].starts_with(&format!("etcd member m{frozen} is not well")), "{reasons:?}");
+    assert!(reasons[0].starts_with(&format!("etcd member m{frozen} is unhealthy")), "{reasons:?}");
 }
 
 #[tokio::test]
@@ -125,7 +125,7 @@ async fn without_a_quorum_the_survivor_still_lists_the_other_members() {
     assert_eq!(found.members.len(), 3);
     assert_eq!(found.voters().filter(|member| member.is_local()).count(), 1);
     let message = found.check_health().unwrap_err().to_string();
-    assert!(message.contains("m1 is not well") && message.contains("m2 is not well"), "{message}");
+    assert!(message.contains("m1 is unhealthy") && message.contains("m2 is unhealthy"), "{message}");
     assert!(matches!(found.quorum_risk(), Evidence::Yes { .. }));
     cluster.restart(1);
     cluster.restart(2);
@@ -172,7 +172,7 @@ async fn a_two_member_cluster_is_unhealthy_until_its_dead_member_returns() {
     wait_until_healthy(&cluster, &store).await;
     cluster.kill(1);
     let message = store.check_voters_healthy(&local_addrs).await.unwrap_err().to_string();
-    assert!(message.contains("m1 is not well"), "{message}");
+    assert!(message.contains("m1 is unhealthy"), "{message}");
     assert!(matches!(store.quorum_risk(&local_addrs).await, Evidence::Yes { .. }));
     cluster.restart(1);
     wait_until_healthy(&cluster, &store).await;

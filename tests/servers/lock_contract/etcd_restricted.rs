@@ -44,7 +44,7 @@ async fn a_machine_with_a_member_may_reboot_on_every_release() {
         let handover = store.transfer_leadership(&[etcd.cluster.address(leader)]).await;
         if release == EtcdRelease::StatusAllowed {
             let why = handover.unwrap_err().to_string();
-            assert!(why.contains("lets only its root ask for that"), "{why}");
+            assert!(why.contains("allows only the root user to transfer leadership"), "{why}");
         } else {
             assert_eq!(handover.unwrap(), LeadershipHandover::default(), "the leader is unknown");
         }
@@ -93,7 +93,7 @@ async fn members_missing_from_the_endpoints_are_not_assumed_healthy() {
         assert!(store.has_local_member(&local_addrs).await.unwrap());
         let risk = store.quorum_risk(&local_addrs).await;
         let Evidence::Unknown { why } = risk else { panic!("{risk:?}") };
-        assert!(why.ends_with("name all of them in etcd.endpoints"), "{why}");
+        assert!(why.ends_with("add all members to etcd.endpoints"), "{why}");
     }
 }
 

@@ -219,9 +219,9 @@ async fn invalid_groups_are_skipped_and_the_others_migrated() {
     let document: serde_json::Value = serde_json::from_str(&text).unwrap();
     let groups = &document["groups"];
     let why = groups["default"]["refused"].as_str().unwrap();
-    assert!(why.contains("not a semaphore of locksmith's"), "{why}");
+    assert!(why.contains("not a valid locksmith semaphore"), "{why}");
     let why = groups["my+group"]["refused"].as_str().unwrap();
-    assert!(why.contains("cannot be the name of a group here"), "{why}");
+    assert!(why.contains("is not a valid group name in lockkeeper"), "{why}");
     assert_eq!(groups["web"]["go"]["take"][0]["id"], MACHINES[0]);
     assert_eq!(fleet.store().groups().await.unwrap(), ["web"]);
 }
@@ -235,7 +235,7 @@ async fn an_explicitly_set_max_is_not_overridden() {
     let before = fleet.snapshot().await;
     let (code, text) = fleet.migrate(&["locksmith"]).await;
     assert_eq!(code, 1);
-    assert!(text.contains("max is 3 in locksmith, and was set to 1 here"), "{text}");
+    assert!(text.contains("max is 3 in locksmith, but was set to 1 in lockkeeper"), "{text}");
     assert_eq!(fleet.snapshot().await, before);
     fleet.set_max("default", 3).await;
     assert_eq!(fleet.migrate(&["locksmith"]).await.0, 0);
@@ -272,7 +272,7 @@ async fn a_concurrent_lock_stops_the_migration_halfway_and_is_reported() {
     assert_eq!(holders.iter().map(|h| h.node.as_str()).collect::<Vec<_>>(), ["ab", "xy"]);
     let (code, again) = fleet.migrate(&["airlock"]).await;
     assert_eq!(code, 1);
-    assert!(again.contains("3 would hold a slot together"), "{again}");
+    assert!(again.contains("3 nodes would hold a slot, including"), "{again}");
 }
 
 #[tokio::test]
@@ -289,7 +289,7 @@ async fn a_single_group_can_be_migrated() {
 async fn without_a_source_lock_there_is_nothing_to_migrate() {
     let fleet = Fleet::with_v2_api().await;
     for source in ["locksmith", "airlock"] {
-        let text = format!("nothing to migrate: no semaphore of {source}'s\n");
+        let text = format!("nothing to migrate: no {source} semaphore was found\n");
         assert_eq!(fleet.migrate(&[source]).await, (0, text));
     }
 }

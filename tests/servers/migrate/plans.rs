@@ -51,17 +51,17 @@ fn plan_group(
 #[test]
 fn invalid_semaphore_values_are_refused() {
     for (value, why) in [
-        ("", "not a semaphore of locksmith's"),
-        ("[]", "not a semaphore of locksmith's"),
-        (r#"{"total_slots":1,"holders":[]}"#, "not a semaphore of locksmith's"),
-        (r#"{"semaphore":0,"max":0,"holders":null}"#, "its max is no number of slots"),
-        (r#"{"semaphore":-2,"max":-2,"holders":[]}"#, "its max is no number of slots"),
-        (r#"{"semaphore":0,"max":99999999999,"holders":[]}"#, "its max is no number of slots"),
-        (r#"{"semaphore":-1,"max":1,"holders":["a","b"]}"#, "2 hold a slot, and its max is 1"),
+        ("", "not a valid locksmith semaphore"),
+        ("[]", "not a valid locksmith semaphore"),
+        (r#"{"total_slots":1,"holders":[]}"#, "not a valid locksmith semaphore"),
+        (r#"{"semaphore":0,"max":0,"holders":null}"#, "max is not a valid number of slots"),
+        (r#"{"semaphore":-2,"max":-2,"holders":[]}"#, "max is not a valid number of slots"),
+        (r#"{"semaphore":0,"max":99999999999,"holders":[]}"#, "max is not a valid number of slots"),
+        (r#"{"semaphore":-1,"max":1,"holders":["a","b"]}"#, "2 nodes hold a slot, but max is 1"),
         (r#"{"semaphore":1,"max":1,"holders":["a"]}"#, "do not add up"),
         (r#"{"semaphore":0,"max":1,"holders":[]}"#, "do not add up"),
-        (r#"{"semaphore":0,"max":1,"holders":[""]}"#, "cannot be that of a node"),
-        (r#"{"semaphore":0,"max":1,"holders":["a b"]}"#, "cannot be that of a node"),
+        (r#"{"semaphore":0,"max":1,"holders":[""]}"#, "is not a valid node id"),
+        (r#"{"semaphore":0,"max":1,"holders":["a b"]}"#, "is not a valid node id"),
         (r#"{"semaphore":0,"max":2,"holders":["a","a"]}"#, "a holds two slots"),
         (r#"{"semaphore":0,"max":2,"holders":["M","ours"]}"#, "ours holds two slots"),
     ] {
@@ -83,32 +83,32 @@ fn keys_that_map_to_no_valid_group_are_refused() {
         (
             ForeignLockProgram::Locksmith,
             format!("{locksmith}groups/a_b/semaphore"),
-            "name of a group here",
+            "not a valid group name in lockkeeper",
         ),
         (
             ForeignLockProgram::Locksmith,
             format!("{locksmith}groups/a%2Fb/semaphore"),
-            "name of a group here",
+            "not a valid group name in lockkeeper",
         ),
         (
             ForeignLockProgram::Locksmith,
             format!("{locksmith}holders/a"),
-            "not a key of a semaphore",
+            "not a semaphore key",
         ),
         (
             ForeignLockProgram::Locksmith,
             format!("{locksmith}groups/etcd-members/semaphore"),
-            "of lockkeeper's own",
+            "reserved by lockkeeper",
         ),
         (
             ForeignLockProgram::Airlock,
             "com.coreos.airlock/groups/a/v2/semaphore".to_owned(),
-            "not a key",
+            "not a semaphore key",
         ),
         (
             ForeignLockProgram::Airlock,
             "com.coreos.airlock/groups//v1/semaphore".to_owned(),
-            "not a key",
+            "not a semaphore key",
         ),
     ] {
         let value = r#"{"semaphore":1,"max":1,"holders":[]}"#;
@@ -137,13 +137,13 @@ fn the_plan_depends_on_the_existing_group() {
             false,
             "default:\n  lock b\n  has a slot already: ours (machine M)\n",
         ),
-        (existing_group(1, &[], true), true, "was set to 1 here"),
+        (existing_group(1, &[], true), true, "was set to 1 in lockkeeper"),
         (
             existing_group(2, &[], false),
             true,
-            "was set to 2 here: make them equal (`rebootctl set-max 3",
+            "was set to 2 in lockkeeper: make them equal (`rebootctl set-max 3",
         ),
-        (existing_group(3, &["x", "y"], true), true, "4 would hold a slot together"),
+        (existing_group(3, &["x", "y"], true), true, "4 nodes would hold a slot, including"),
         (halted_group(), true, "halted here by web-1: bad release"),
     ] {
         let (was_refused, text) =

@@ -262,10 +262,10 @@ fn an_untranslatable_restriction_blocks_the_migration_until_resolved() {
     let machine = Machine::new(&format!("{AUTOMATIC_REBOOT}{extra_options}"));
     let (code, text) = machine.migrate(&["--switch-over"]);
     assert_eq!(code, 1, "{text}");
-    let nothing = "Nothing is written before you have settled, in /etc/lockkeeper:\n  \
+    let nothing = "Nothing is written until you have configured these in /etc/lockkeeper:\n  \
                    Unattended-Upgrade::Package-Blacklist";
     assert!(text.starts_with(nothing), "{text}");
-    assert!(text.contains("Not switched over: first the above must be settled."), "{text}");
+    assert!(text.contains("Not switched over: resolve the options above first."), "{text}");
     assert_eq!(machine.drop_in(), None);
     assert!(!machine.path(SWITCH_OVER_FILE).exists());
 
@@ -284,7 +284,7 @@ fn the_administrators_settings_are_not_overridden() {
     machine.configure("strategy = \"off\"\npackages.origins = \"security\"\n");
     let (code, text) = machine.migrate(&[]);
     assert_eq!(code, 0, "{text}");
-    assert!(text.contains("packages.origins is set already, in "), "{text}");
+    assert!(text.contains("packages.origins is already set in "), "{text}");
     assert!(text.contains("lockkeeper.toml:2:"), "{text}");
     assert_eq!(machine.settings().strategy, Strategy::Off);
 
@@ -292,7 +292,7 @@ fn the_administrators_settings_are_not_overridden() {
     for arguments in [&[][..], &["--dry-run"]] {
         let (code, text) = machine.migrate(arguments);
         assert_eq!(code, 1, "{text}");
-        assert!(text.contains("says something else"), "{text}");
+        assert!(text.contains("already exists with different content"), "{text}");
     }
     assert_eq!(machine.drop_in().unwrap(), "# mine\n");
 }
@@ -315,7 +315,7 @@ fn the_switch_over_disables_unattended_upgrades_and_is_reversible() {
     let (code, text) = machine.migrate(&["--switch-over"]);
     assert_eq!(code, 0, "{text}");
     let file = machine.path(SWITCH_OVER_FILE);
-    assert!(text.contains(&format!("To have it back: rm {}\n", file.display())), "{text}");
+    assert!(text.contains(&format!("To enable it again: rm {}\n", file.display())), "{text}");
     let apt_values = || {
         let options =
             ["APT::Periodic::Unattended-Upgrade", "Unattended-Upgrade::InstallOnShutdown"];
@@ -337,9 +337,9 @@ fn a_switch_over_that_another_apt_file_overrides_fails() {
         machine.write("etc/apt/apt.conf.d/99zz-other", "APT::Get::Assume-Yes \"true\";\n");
         let (code, text) = machine.migrate(&["--switch-over"]);
         assert_eq!(code, 1, "{text}");
-        let by = format!("({}): take that out", machine.path(path).display());
+        let by = format!("({}): remove that setting", machine.path(path).display());
         assert!(text.contains(&by), "{text}");
-        assert!(text.contains("goes on to run beside lockkeeper"), "{text}");
+        assert!(text.contains("continues to run alongside lockkeeper"), "{text}");
         assert!(!machine.path(SWITCH_OVER_FILE).exists());
         assert!(machine.drop_in().is_some());
     }
