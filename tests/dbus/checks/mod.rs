@@ -189,7 +189,7 @@ async fn exactly_the_failing_checks_and_probes_are_reported() {
              (chmod go-w /etc/lockkeeper/health.d/40-open)",
             "probe gone: connection refused",
             "probe slow failed with exit status 4: slow",
-            "probe none cannot be run: /usr/local/bin/none cannot be looked at: No such file or \
+            "probe none cannot be run: cannot inspect /usr/local/bin/none: No such file or \
              directory (os error 2)",
         ]
     );
@@ -269,7 +269,7 @@ async fn probe_fails_if_its_ca_file_has_no_certificate() {
     machine.write("etc/lockkeeper/lockkeeper.toml", 0o644, &probe);
     assert_eq!(
         machine.verify_failures().await,
-        ["probe shop cannot be made: /etc/ca.pem has no certificate"]
+        ["probe shop cannot be run: /etc/ca.pem has no certificate"]
     );
 }
 

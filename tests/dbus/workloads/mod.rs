@@ -124,7 +124,8 @@ async fn every_method_refuses_another_user() {
         let (error, text) = error_reply(response);
         assert_eq!(error, "org.lockkeeper1.Error.AccessDenied", "{name}: {text}");
         assert!(
-            text.starts_with(name) && text.contains(&format!("user {} ", current_uid())),
+            text.starts_with(&format!("permission denied for {name}:"))
+                && text.contains(&format!("user {} ", current_uid())),
             "{text}"
         );
         refused += 1;

@@ -98,7 +98,7 @@ fn detects_slot_released_before_verification() {
         with_step(|state, policy, now, event| skip_verification(step(state, policy, now, event)));
     assert_eq!(
         expect_violation(mutant, &SearchScope::default()),
-        "down implies holder: web-0 is down and holds nothing"
+        "down implies holder: web-0 is down without a slot"
     );
 }
 
@@ -376,7 +376,7 @@ fn detects_update_check_still_awaited_after_the_slot_is_granted() {
         ..SearchScope::default()
     };
     let found = expect_violation(mutant, &scope);
-    assert!(found.contains("supply rests while holding"), "{found}");
+    assert!(found.contains("no check or staging during a cycle"), "{found}");
 }
 
 /// A mutant `step` whose preflight only probes for blockers and leaves downloads running.

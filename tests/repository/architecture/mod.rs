@@ -87,7 +87,7 @@ fn the_executor_links_no_network_client() {
 
 #[test]
 fn source_files_have_no_import_cycles() {
-    let tests = regex::Regex::new(r"#\[cfg\(test\)\]\n(#.*\n)*.*mod [a-z]+ \{").unwrap();
+    let tests = regex::Regex::new(r"#\[cfg\(test\)\]\n(#.*\n)*.*mod [a-z_]+ \{").unwrap();
     let without_tests =
         |path: &Path| tests.split(&code_without_comments(path)).next().unwrap().to_owned();
     let files = rust_files(&src_dir())

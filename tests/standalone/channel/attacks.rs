@@ -46,7 +46,7 @@ async fn expired_metadata_is_rejected() {
     let (key, away) = (lab.key_path("release"), lab.key_path("release").with_extension("away"));
     fs::rename(&key, &away).unwrap();
     let message = lab.publisher().refresh(now).await.unwrap_err().to_string();
-    assert!(message.contains("releases were signed until"), "{message}");
+    assert!(message.contains("the signature on the releases expired at"), "{message}");
     lab.assert_rejected(ChannelErrorKind::Expired).await;
     fs::rename(&away, &key).unwrap();
     lab.publisher().refresh(now).await.unwrap();
@@ -303,10 +303,10 @@ async fn correctly_signed_but_invalid_documents_are_rejected() {
         changed
     };
     for (document, expected) in [
-        (with("schema", json!(2)), "it has format 2"),
+        (with("schema", json!(2)), "schema version 2 is not supported"),
         (with("only_if", json!("full moon")), "\"only_if\""),
-        (with("channel", json!("alpha")), "the listing of \"alpha\""),
-        (with("releases", json!([{ "version": "one" }])), "it cannot be read"),
+        (with("channel", json!("alpha")), "the listing is for channel \"alpha\""),
+        (with("releases", json!([{ "version": "one" }])), "cannot be parsed"),
     ] {
         sign(document).await;
         let refused = lab.offered_versions().await.unwrap_err();
@@ -414,11 +414,11 @@ async fn directory_transport_rejects_symlinks_and_fifos() {
 async fn creation_rejects_an_existing_channel_and_an_impossible_threshold() {
     let lab = ChannelFixture::new().await;
     let message = creation_error(&lab.channel_dir(), (1, 1)).await;
-    assert!(message.ends_with("has a channel already"), "{message}");
+    assert!(message.ends_with("already contains a channel"), "{message}");
     let new = lab.dir.path().join("new");
     for roots in [(1, 2), (1, 0), (0, 0)] {
         let message = creation_error(&new, roots).await;
-        assert!(message.ends_with("that cannot be fulfilled"), "{message}");
+        assert!(message.ends_with("it must be between 1 and the number of keys"), "{message}");
     }
 }
 
@@ -452,7 +452,7 @@ async fn nodes_follow_key_rotations() {
     let away = lab.dir.path().join("away.pem");
     fs::rename(lab.key_path("root-2"), &away).unwrap();
     let message = lab.publisher().renew_root(&[], &[], now).await.unwrap_err().to_string();
-    assert_eq!(message, "1 root keys are here, 2 must sign: name the others' files");
+    assert_eq!(message, "2 root keys must sign, but only 1 could be found: pass the others with --key FILE");
     lab.publisher().renew_root(&[], &[away], now).await.unwrap();
     assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0", "2.0.0"]);
 }

@@ -64,7 +64,7 @@ async fn node_takes_only_a_channel_release_that_the_graph_leads_to() {
     let (found, held) =
         paced_target(&lab, &current, query_pacer(&server, &current).await.unwrap()).await;
     assert_eq!(found.as_deref(), Some("1.1.0"), "9.0.0 is not in the channel");
-    assert_eq!(held, [format!("1.2.0 is not what {server_url} lets this node have now")]);
+    assert_eq!(held, [format!("1.2.0 is not currently allowed for this node by {server_url}")]);
     let request = server.requests().remove(0);
     for pair in [
         "channel=stable",
@@ -91,9 +91,9 @@ async fn invalid_graph_response_does_not_permit_an_update() {
     let current = Version::new(1, 0, 0);
     for (fault, expected) in [
         (HttpFault::Status(500), "500"),
-        (HttpFault::Text(b"<html>".to_vec()), "cannot be read"),
-        (HttpFault::Text(br#"{"nodes": [], "edges": [[0, 1]]}"#.to_vec()), "leads from 0 to 1"),
-        (HttpFault::Endless, "too long"),
+        (HttpFault::Text(b"<html>".to_vec()), "cannot be parsed"),
+        (HttpFault::Text(br#"{"nodes": [], "edges": [[0, 1]]}"#.to_vec()), "has an edge from 0 to 1"),
+        (HttpFault::Endless, "too large"),
     ] {
         server.inject_fault("os_version=1.0.0", fault);
         let message = query_pacer(&server, &current).await.unwrap_err();

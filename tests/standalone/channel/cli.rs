@@ -55,19 +55,19 @@ async fn release_is_added_promoted_mirrored_and_recalled() {
     let (channel_dir, www) = (dir.path(), dir.path().join("www"));
     let target = www.to_str().unwrap();
     let stderr = run_failing(channel_dir, &["show"]).await;
-    assert_eq!(stderr, ". has no channel: rebootctl channel init");
+    assert_eq!(stderr, ". contains no channel: run `rebootctl channel init` to create one");
     run_ok(channel_dir, &["init", "alpha", "stable"]).await;
     fs::write(channel_dir.join("set.json"), PACKAGE_SET_JSON).unwrap();
     let stdout =
         run_ok(channel_dir, &["add", "2026.9.0", "--to", "alpha", "--set", "set.json"]).await;
     assert_eq!(
         stdout,
-        "release 2026.9.0 is in alpha: 1 packages for debian bookworm (amd64); publish it\n"
+        "release 2026.9.0 is in alpha: 1 packages for debian bookworm (amd64); publish the channel\n"
     );
     let to_stable = ["promote", "2026.9.0", "--from", "alpha", "--to", "stable"];
     run_ok(channel_dir, &[&to_stable[..], &["--over", "24h"]].concat()).await;
     let stderr = run_failing(channel_dir, &to_stable).await;
-    assert_eq!(stderr, "stable has release 2026.9.0 already");
+    assert_eq!(stderr, "stable already has release 2026.9.0");
     run_ok(channel_dir, &["rollout", "pause", "stable", "2026.9.0"]).await;
     run_ok(channel_dir, &["rollout", "set", "stable", "2026.9.0", "40"]).await;
     run_ok(channel_dir, &["publish", target]).await;
@@ -83,8 +83,8 @@ async fn release_is_added_promoted_mirrored_and_recalled() {
     assert_eq!(run_ok_with_env(channel_dir, &verify, &no_ca_env).await, report);
     let mirror = channel_dir.join("mirror");
     let mirror = ["mirror", server.url.as_str(), mirror.to_str().unwrap(), "--root", root];
-    assert!(run_ok(channel_dir, &mirror).await.starts_with("3 files came, 0 were there;"));
-    assert!(run_ok(channel_dir, &mirror).await.starts_with("0 files came, 3 were there;"));
+    assert!(run_ok(channel_dir, &mirror).await.starts_with("3 files downloaded, 0 already present;"));
+    assert!(run_ok(channel_dir, &mirror).await.starts_with("0 files downloaded, 3 already present;"));
 
     // If the server truncates a file while the recall is being mirrored, the mirror keeps its
     // previous content.
@@ -92,7 +92,7 @@ async fn release_is_added_promoted_mirrored_and_recalled() {
     run_ok(channel_dir, &["publish", target]).await;
     server.inject_fault("channel-stable.json", HttpFault::Truncated(10));
     let stderr = run_failing(channel_dir, &mirror).await;
-    assert!(stderr.contains("it is too short"), "{stderr}");
+    assert!(stderr.contains("the file is too short"), "{stderr}");
     let from_mirror = ["verify", "mirror", "--root", root];
     assert!(run_ok(channel_dir, &from_mirror).await.contains("40.0 %"));
     server.clear_faults();
@@ -126,13 +126,13 @@ async fn invalid_input_is_rejected_with_a_reason_and_changes_nothing() {
     let add = ["add", "1.0.0", "--to", "alpha", "--set", "set.json"];
     assert_eq!(
         run_failing(channel_dir, &add).await,
-        "release 1.0.0: \"2.0 1\" is no version of a package"
+        "release 1.0.0: \"2.0 1\" is not a valid package version"
     );
     fs::write(channel_dir.join("set.json"), "{}").unwrap();
     assert!(run_failing(channel_dir, &add).await.starts_with("set.json: missing field"));
     let stderr =
         run_failing(channel_dir, &["add", "1.0.0", "--to", "gamma", "--set", "set.json"]).await;
-    assert_eq!(stderr, "there is no channel \"gamma\"; there are: alpha, beta, stable");
+    assert_eq!(stderr, "there is no channel \"gamma\"; available channels: alpha, beta, stable");
     for (arguments, expected) in [
         (&["recall", "1.0.0", "--reason", "x"][..], "no channel has release 1.0.0"),
         (
@@ -142,7 +142,7 @@ async fn invalid_input_is_rejected_with_a_reason_and_changes_nothing() {
         (&["rollout", "pause", "alpha", "1.0.0"], "alpha has no release 1.0.0"),
         (
             &["verify", "nowhere", "--root", "x"],
-            "nowhere is neither http://…, https://… nor a folder",
+            "nowhere is neither an http:// or https:// URL nor a directory",
         ),
     ] {
         assert_eq!(run_failing(channel_dir, arguments).await, expected);
@@ -158,12 +158,12 @@ async fn image_is_published_mirrored_and_verified_with_its_release() {
     fs::write(channel_dir.join("image.erofs"), super::images::random_bytes(3, 300_000)).unwrap();
     let add = ["add", "2026.9.0", "--to", "alpha", "--image", "image.erofs"];
     let stderr = run_failing(channel_dir, &[&add[..], &["--image-for", "debian"]].concat()).await;
-    assert_eq!(stderr, "\"debian\" is no system: write \"debian bookworm amd64\"");
+    assert_eq!(stderr, "\"debian\" is not a valid system: use the form \"debian bookworm amd64\"");
     let stdout =
         run_ok(channel_dir, &[&add[..], &["--image-for", "debian bookworm amd64"]].concat()).await;
     assert_eq!(
         stdout,
-        "release 2026.9.0 is in alpha: 0 packages and an image for debian bookworm (amd64); publish it\n"
+        "release 2026.9.0 is in alpha: 0 packages and an image for debian bookworm (amd64); publish the channel\n"
     );
     run_ok(channel_dir, &["publish", www.to_str().unwrap()]).await;
     let server = FileServer::serve(&www).await;
@@ -172,10 +172,10 @@ async fn image_is_published_mirrored_and_verified_with_its_release() {
     run_ok(channel_dir, &["verify", server.url.as_str(), "--root", root]).await;
     let mirror = channel_dir.join("mirror");
     let mirror = ["mirror", server.url.as_str(), mirror.to_str().unwrap(), "--root", root];
-    assert!(run_ok(channel_dir, &mirror).await.starts_with("5 files came, 0 were there;"));
+    assert!(run_ok(channel_dir, &mirror).await.starts_with("5 files downloaded, 0 already present;"));
     server.inject_fault(".index", HttpFault::Truncated(10));
     let stderr = run_failing(channel_dir, &["verify", server.url.as_str(), "--root", root]).await;
-    assert!(stderr.contains("it is too short"), "{stderr}");
+    assert!(stderr.contains("the file is too short"), "{stderr}");
     let republished = run_ok(channel_dir, &["publish", www.to_str().unwrap()]).await;
     assert!(republished.contains(": 0 of "), "{republished}");
     // `publish` detects a truncated copy by its size and uploads the file again.
@@ -203,11 +203,11 @@ async fn invalid_image_release_is_rejected_before_the_image_is_packed() {
     huge.set_len((16 << 30) + 1).unwrap();
     let (to_alpha, to_stable) = (["--to", "alpha"], ["--to", "stable"]);
     for (version, to, image, image_version, expected) in [
-        ("1.0.0", to_alpha, "image.erofs", "1", "alpha has release 1.0.0 already"),
-        ("1.0.0", to_stable, "image.erofs", "1", "there is another release 1.0.0"),
-        ("1.0.1", to_alpha, "image.erofs", "a b", "\"a b\" is no version of an image"),
-        ("1.0.1", to_alpha, "empty", "1", "empty: an image of 0 bytes is empty"),
-        ("1.0.1", to_alpha, "huge", "1", "huge: an image of 17179869185 bytes"),
+        ("1.0.0", to_alpha, "image.erofs", "1", "alpha already has release 1.0.0"),
+        ("1.0.0", to_stable, "image.erofs", "1", "release 1.0.0 already exists"),
+        ("1.0.1", to_alpha, "image.erofs", "a b", "\"a b\" is not a valid image version"),
+        ("1.0.1", to_alpha, "empty", "1", "empty: the image has 0 bytes; it must not be empty"),
+        ("1.0.1", to_alpha, "huge", "1", "huge: the image has 17179869185 bytes"),
     ] {
         let add = ["add", version, "--image", image, "--image-version", image_version];
         let system = ["--image-for", "debian bookworm amd64"];

@@ -130,7 +130,7 @@ async fn interrupted_image_download_resumes() {
     .await
     .unwrap();
     let cut = incoming.receive(&file, &stream[..stream.len() / 2]).unwrap_err();
-    assert!(error_chain(&cut).contains("cut off"), "{}", error_chain(&cut));
+    assert!(error_chain(&cut).contains("chunks ended early"), "{}", error_chain(&cut));
     drop(file);
     // Simulate a power loss that left one page of zeros in otherwise correct data.
     let file = File::options().write(true).open(machine.partial_image_path()).unwrap();
@@ -165,17 +165,17 @@ async fn bad_image_downloads_fail_with_a_reason_and_a_retry_succeeds() {
     corrupt[original.len() - 100] ^= 1;
     fs::write(&data, &corrupt).unwrap();
     let message = machine.stage(&machine.lab.remote()).await.unwrap_err();
-    assert!(message.contains("is not what was signed"), "{message}");
+    assert!(message.contains("does not match the signed"), "{message}");
     fs::write(&data, &original[..original.len() / 2]).unwrap();
     let message = machine.stage(&machine.lab.remote()).await.unwrap_err();
     assert!(
-        message.contains("it ends before it should") || message.contains("another part"),
+        message.contains("the response ended early") || message.contains("wrong byte range"),
         "{message}"
     );
     for (fault, expected) in [
         (HttpFault::Status(404), "404"),
-        (HttpFault::IgnoreRange, "and not a part"),
-        (HttpFault::WrongRange, "another part"),
+        (HttpFault::IgnoreRange, "ignored the range request"),
+        (HttpFault::WrongRange, "wrong byte range"),
         (HttpFault::Compressed, "compressed"),
     ] {
         machine.lab.server.inject_fault(".data", fault);
@@ -193,7 +193,7 @@ async fn assembled_image_with_the_wrong_digest_is_discarded() {
     let mut machine = ImageFixture::new(random_bytes(12, 1 << 20)).await;
     machine.image.sha256 = "0f".repeat(32);
     let message = machine.stage(&machine.lab.remote()).await.unwrap_err();
-    assert!(message.contains("the pieces make an image with the SHA-256"), "{message}");
+    assert!(message.contains("the assembled image has the SHA-256"), "{message}");
     assert!(
         !machine.storage.staging_dir(SlotName::A).exists(),
         "the partial image must be removed"
@@ -206,7 +206,7 @@ async fn size_mismatch_is_rejected_before_anything_is_written() {
     let larger = SystemImage { size: machine.image.size + 1, ..machine.image.clone() };
     let message =
         IncomingImage::new(&machine.storage, SlotName::A, &larger, &machine.index).unwrap_err();
-    assert!(message.to_string().contains("the index is of 1048576 bytes"), "{message}");
+    assert!(message.to_string().contains("the chunk index describes 1048576 bytes"), "{message}");
     let refused = machine.lab.open().await.unwrap().index(&larger).await.unwrap_err();
     assert_eq!(refused.kind, ChannelErrorKind::InvalidDocument, "{refused}");
     assert!(!machine.storage.staging_dir(SlotName::A).exists());

@@ -110,7 +110,7 @@ async fn node_takes_only_the_channel_release_that_the_server_offers() {
     assert_eq!(found.as_deref(), Some("1.1.0"));
     assert_eq!(
         held,
-        [format!("1.2.0 is not what {server_url} lets this node have now: it offers 1.1.0")]
+        [format!("1.2.0 is not currently allowed for this node by {server_url}: the server offers 1.1.0")]
     );
     // The server cannot make the node take an unsigned release or an older one.
     for other in ["9.0.0", "0.9.0"] {
@@ -218,7 +218,7 @@ async fn held_back_node_reports_the_reason_and_proceeds_after_another_finishes()
         .unwrap();
     assert_eq!(
         (held.versions.len(), held.why.as_deref()),
-        (0, Some("enough other nodes are being updated"))
+        (0, Some("the limit of concurrent updates is reached"))
     );
     fixture
         .report_progress(&[
@@ -240,7 +240,7 @@ async fn held_back_node_reports_the_reason_and_proceeds_after_another_finishes()
     assert_eq!(granted.versions, [version("1.1.0")].into());
     fixture.omaha.with_state(|fleet| fleet.enabled = false);
     let (versions, why) = fixture.allowed_versions("1.0.0").await;
-    assert_eq!((versions.len(), why.as_str()), (0, "it lets nobody update at this time"));
+    assert_eq!((versions.len(), why.as_str()), (0, "updates are currently disabled on the server"));
     fixture.omaha.assert_no_violations();
 }
 
@@ -278,7 +278,7 @@ async fn offer_that_the_node_does_not_take_is_reported_as_failed() {
     });
     fs::remove_file(fixture.dir.path().join(NODE_ID).join("omaha.json")).unwrap();
     let (versions, why) = fixture.allowed_versions("1.0.0").await;
-    assert!(versions.is_empty() && why.contains("is told otherwise"), "{why}");
+    assert!(versions.is_empty() && why.contains("was notified that none is"), "{why}");
     assert_eq!(fixture.omaha.take_events(), ["3/0/1"]);
     assert_eq!(fixture.allowed_versions("1.0.0").await.0, ["1.1.0"]);
     fixture.omaha.assert_no_violations();
@@ -304,13 +304,13 @@ async fn invalid_server_response_does_not_permit_an_update() {
         ("204 Empty", plain(), vec![], "204"),
         ("302 Found", elsewhere.clone(), vec![], "302"),
         ("307 There", elsewhere, vec![], "307"),
-        ("200 OK", plain(), vec![b' '; 2 * 1024 * 1024], "too long"),
-        ("200 OK", plain(), b"<html>".to_vec(), "no response of Omaha"),
-        ("200 OK", plain(), vec![0xff, 0xfe], "no text"),
+        ("200 OK", plain(), vec![b' '; 2 * 1024 * 1024], "too large"),
+        ("200 OK", plain(), b"<html>".to_vec(), "not an Omaha response"),
+        ("200 OK", plain(), vec![0xff, 0xfe], "not valid UTF-8"),
         ("200 OK", plain(), bomb.into_bytes(), "document type"),
-        ("200 OK", plain(), response_xml("other", "ok", "").into_bytes(), "application \"other\""),
-        ("200 OK", plain(), ok(""), "does not say which"),
-        ("200 OK", plain(), ok("<manifest version=\"1\"/>"), "no version"),
+        ("200 OK", plain(), response_xml("other", "ok", "").into_bytes(), "application, \"other\""),
+        ("200 OK", plain(), ok(""), "an update without a version"),
+        ("200 OK", plain(), ok("<manifest version=\"1\"/>"), "invalid version"),
         ("200 OK", plain(), response_xml(APP_ID, "error-odd", "").into_bytes(), "\"error-odd\""),
     ] {
         fixture.omaha.with_state(|fleet| fleet.response_override = Some((status, header, body)));
@@ -329,7 +329,7 @@ async fn invalid_server_response_does_not_permit_an_update() {
         .await
         .unwrap_err()
         .to_string();
-    assert!(message.contains("does not know the application, or has no such track"), "{message}");
+    assert!(message.contains("does not know the application or its track"), "{message}");
     fixture.omaha.assert_no_violations();
 }
 
@@ -342,7 +342,7 @@ fn recorded_responses_are_parsed() {
     };
     assert_eq!(read("offer").offer(), Ok(OmahaOffer::Release(version("1.1.0"))));
     assert_eq!(read("noupdate").offer(), Ok(OmahaOffer::NoUpdate(None)));
-    let held = "enough nodes were let go in this period";
+    let held = "the limit of updates per period is reached";
     assert_eq!(read("held").offer(), Ok(OmahaOffer::NoUpdate(Some(held))));
     assert_eq!(
         (read("underway").offer(), read("underway").acknowledged_events),
@@ -367,7 +367,7 @@ async fn update_check_waits_for_the_window_and_an_accepted_offer_outlasts_it() {
             .unwrap()
     };
     let paced = check(UpdateCheckTiming::Later(None)).await;
-    assert_eq!(paced.why.as_deref(), Some("it is asked when this node may be updated"));
+    assert_eq!(paced.why.as_deref(), Some("the server is queried only when this node may start an update"));
     assert!(paced.versions.is_empty());
     assert_eq!(
         fixture.node_status(),

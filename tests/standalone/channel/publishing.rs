@@ -63,7 +63,7 @@ async fn outdated_copy_cannot_overwrite_the_published_channel() {
     // published channel.
     for version in ["2.0.0", "2.1.0", "2.2.0", "2.3.0"] {
         let stderr = run_failing(&old, &publish).await;
-        assert!(stderr.contains("changes that were not made in this folder"), "{stderr}");
+        assert!(stderr.contains("changes that are missing from this directory"), "{stderr}");
         add_release(&old, version).await;
     }
     assert_eq!(super::lab::snapshot_files(&www.join("metadata")), before);
@@ -103,7 +103,7 @@ async fn refresh_renews_the_release_signature_if_the_release_key_is_present() {
     fs::remove_file(dir.path().join("keys/release.pem")).unwrap();
     assert_eq!(open().refresh(now + 170 * DAY).await.unwrap(), valid_until);
     let message = open().refresh(now + 190 * DAY).await.unwrap_err().to_string();
-    assert!(message.contains("keys/release.pem has to be there"), "{message}");
+    assert!(message.contains("keys/release.pem is needed"), "{message}");
 }
 
 #[tokio::test]
@@ -139,5 +139,5 @@ async fn outdated_mirror_does_not_hide_a_current_one() {
         .await
         .unwrap_err()
         .to_string();
-    assert!(message.contains("it is older than what was seen before"), "{message}");
+    assert!(message.contains("older than the version that was verified earlier"), "{message}");
 }

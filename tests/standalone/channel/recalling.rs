@@ -87,7 +87,7 @@ async fn recall_also_applies_to_channels_that_lack_the_rollback_target() {
     assert_eq!(stderr, "there is no release 1.7.0 in alpha, stable");
     let stdout = run_ok(channel_dir, &recall("1.0.0")).await;
     assert!(
-        stdout.ends_with("no release 1.0.0 in alpha: nodes of it that run 2.0.0 stay\n"),
+        stdout.ends_with("no release 1.0.0 in alpha: nodes there that run 2.0.0 are not rolled back\n"),
         "{stdout}"
     );
     assert_eq!(next_release(channel_dir, "stable", Some("2.0.0")).await.as_deref(), Some("1.0.0"));
@@ -113,7 +113,7 @@ async fn barrier_holds_nodes_until_it_is_lifted_or_recalled() {
         "a new machine"
     );
     let stdout = run_ok(channel_dir, &["lift-barrier", "3.0.0"]).await;
-    assert_eq!(stdout, "3.0.0 holds nobody any more in stable; publish it\n");
+    assert_eq!(stdout, "3.0.0 is no longer a barrier in stable; publish the channel\n");
     assert_eq!(next_release(channel_dir, "stable", Some("1.0.0")).await.as_deref(), Some("4.0.0"));
     assert_eq!(
         run_failing(channel_dir, &["lift-barrier", "9.0.0"]).await,

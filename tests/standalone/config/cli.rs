@@ -63,7 +63,7 @@ fn check_accepts_and_summarizes_a_valid_configuration() {
     let bare = run_config(&TestRoot::new(&[]), "check");
     assert_eq!(
         bare.stdout,
-        "no configuration file: the built-in values count\ngood: strategy off, group default, 0 windows, 0 freezes\n"
+        "no configuration file: using the built-in defaults\ngood: strategy off, group default, 0 windows, 0 freezes\n"
     );
 }
 
@@ -264,7 +264,7 @@ fn timestamp_without_utc_offset_is_rejected() {
     for bad in ["2026-11-20T12:00:00", "tomorrow", "2026-11-20"] {
         let error = parse_args::<WindowsArgs>(&format!("--at {bad}")).unwrap_err();
         assert_eq!(error.exit_code(), 2);
-        assert!(error.to_string().contains("with its offset"), "{error}");
+        assert!(error.to_string().contains("with its UTC offset"), "{error}");
     }
 }
 

@@ -138,7 +138,7 @@ fn healthy_cluster_is_reported_as_healthy() {
     assert_eq!(finding_codes(&findings), ["member-here", "etcd-well", "lock-well", "machine-well"]);
     assert!(!has_trouble(&findings));
     assert!(findings[0].text.contains("m1 runs on this machine"));
-    assert_eq!(findings[1].text, "etcd 3.5.16: 3 voting member(s), all well, 2 needed; m1 leads");
+    assert_eq!(findings[1].text, "etcd 3.5.16: 3 voting member(s), all healthy, 2 needed; m1 leads");
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn each_etcd_problem_has_a_finding() {
             with_unresponsive_member(healthy_cluster(3), 2),
             "member-silent",
             Trouble,
-            "m2 (id a2) does not answer: connection",
+            "m2 (id a2) does not respond: connection",
         ),
         (
             with_member(with_unresponsive_member(healthy_cluster(3), 2), 2, unnamed),
@@ -223,7 +223,7 @@ fn each_etcd_problem_has_a_finding() {
         ),
         (healthy_cluster(1), "one-member", Note, "one member"),
         (healthy_cluster(2), "two-members", Warning, "needs both"),
-        (healthy_cluster(4), "even-voters", Note, "as many may fail as with 3"),
+        (healthy_cluster(4), "even-voters", Note, "tolerate no more failures than 3"),
         (lost_place, "place-unknown", Warning, "where etcd member m2 runs: no such host"),
         (
             with_member(healthy_cluster(3), 2, |m| m.location = MemberLocation::Local),
@@ -260,7 +260,7 @@ fn fix_for_a_dead_member_is_to_remove_it_and_add_it_as_a_learner() {
     let commands = &findings[0].commands;
     let prefixes = [
         "systemctl status etcd  # on m2 (192.0.2.2:2380)",
-        "etcdctl --endpoints=http://192.0.2.1:2379 member remove a2  # only if it is lost for good",
+        "etcdctl --endpoints=http://192.0.2.1:2379 member remove a2  # only if it is permanently lost",
         "etcdctl --endpoints=http://192.0.2.1:2379 member add m2 --learner --peer-urls=http://192.0.2.2:2380  # then",
     ];
     for (command, prefix) in commands.iter().zip(prefixes) {
@@ -275,14 +275,14 @@ fn lost_quorum_is_reported_once_and_recovery_uses_the_most_current_member() {
     let lost = with_member_status(survivor, 2, |s| s.leader = RaftLeader::None);
     let findings = problem_findings(lost);
     assert_eq!(finding_codes(&findings), ["quorum-lost", "member-silent", "member-silent"]);
-    assert!(findings[0].text.starts_with("1 of etcd's 3 voting members answer, 2 are needed"));
+    assert!(findings[0].text.starts_with("1 of etcd's 3 voting members respond, 2 are needed"));
     let commands = findings[0].commands.join("\n");
     for part in [
         "systemctl start etcd  # on this machine",
         "systemctl start etcd  # on m3",
         "systemctl stop etcd  # on m2 (192.0.2.2:2380)",
         "cp -a /var/lib/etcd /var/lib/etcd.copy  # on m2",
-        "ETCD_FORCE_NEW_CLUSTER=true >> /etc/default/etcd  # on m2 (192.0.2.2:2380) alone",
+        "ETCD_FORCE_NEW_CLUSTER=true >> /etc/default/etcd  # only on m2 (192.0.2.2:2380)",
     ] {
         assert!(commands.contains(part), "{commands}");
     }
@@ -301,7 +301,7 @@ fn lost_quorum_is_reported_once_and_recovery_uses_the_most_current_member() {
         problem_findings(two_left)[0]
             .commands
             .join("\n")
-            .contains("# on m2 (192.0.2.2:2380) alone")
+            .contains("# only on m2 (192.0.2.2:2380)")
     );
 }
 
@@ -388,7 +388,7 @@ fn remote_diagnosis_has_no_findings_about_the_local_machine() {
 
 /// Source text of the calls that create a finding. The finding's code follows as a string literal.
 const FINDING_CONSTRUCTORS: [&str; 5] =
-    ["trouble(", "warning(", "note(", "well(", "Finding::new(severity, "];
+    ["trouble(", "warning(", "note(", "healthy(", "DoctorFinding::new(severity, "];
 
 /// Returns the finding codes that occur in `src/core/doctor`, outside its tests.
 fn finding_codes_in_source() -> BTreeSet<String> {

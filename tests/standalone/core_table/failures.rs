@@ -124,7 +124,7 @@ fn failure_reason_stays_short_and_keeps_the_error_when_many_units_fail() {
     assert!(failure_reason(&rollback_failed).ends_with("log: undo.log"));
     let again = fail_update_and_rollback([report.clone(), report], None, false);
     assert!(
-        failure_reason(&again).ends_with("; rolled back, and then: the same"),
+        failure_reason(&again).ends_with("; failed after the rollback: the same failure"),
         "{}",
         failure_reason(&again)
     );

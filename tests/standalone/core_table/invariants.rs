@@ -72,7 +72,7 @@ fn stale_outcome_is_ignored_with_a_reason_and_changes_nothing() {
 #[test]
 fn unexpected_outcome_is_never_treated_as_success() {
     for_each_step(|row, name, _, result| {
-        if result.ignored.as_ref().is_none_or(|reason| !reason.contains("does not answer")) {
+        if result.ignored.as_ref().is_none_or(|reason| !reason.contains("unexpected result")) {
             return;
         }
         let tick = step(&row.state, &row.policy, row.now, Event::Tick).state.phase;
@@ -173,7 +173,7 @@ fn restart_completes_a_reboot_only_with_a_new_boot_id() {
             (1, Phase::Rebooting { .. }) | (2, Phase::Restoring { .. }) => {}
             (2, Phase::Applying { job, .. }) => assert!(job.at_boot, "{name}"),
             (1, Phase::Failed { .. }) => {
-                assert!(name.contains("fi"), "{name}: must fail only after five reboot requests")
+                assert!(name.contains("fifth") || name.contains("five"), "{name}: must fail only after five reboot requests")
             }
             (_, phase) => panic!("{name}: {}", phase.name()),
         }

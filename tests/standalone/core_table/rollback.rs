@@ -113,7 +113,7 @@ fn rollback_runs_a_normal_cycle_without_a_halt_and_is_followed_by_a_check() {
 #[test]
 fn rollback_waits_for_the_window_and_is_refused_if_it_would_expire_first() {
     let waiting = handle_event(&staged_state(noon()), rollback_event(false)).state;
-    assert!(explanation_text(&waiting).contains("a rollback was asked for, and waits"));
+    assert!(explanation_text(&waiting).contains("a rollback was requested and is waiting"));
     assert!(
         handle_event(&waiting, Event::Admin(AdminRequest::Apply))
             .ignored

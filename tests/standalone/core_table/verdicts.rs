@@ -153,13 +153,13 @@ fn idle_cases() -> Vec<VerdictCase> {
     security_kept_back.preparation.security_kept_back_since = Some(wall(NIGHT));
     vec![
         case("security-waits", "php7", security_kept_back),
-        case("canary-waits", "base-files waits: no node of canary", behind),
+        case("canary-waits", "base-files is kept back: no node of canary", behind),
         case("packages-broken", "lab-a", broken),
         case("new-release", "bookworm to trixie", upgraded),
         case("no-room", "/boot has no room", full),
         case("not-checked", "no check", unchecked),
         case("up-to-date", "nothing to install", checked),
-        case("rules-changed", "other rules", other),
+        case("rules-changed", "different [packages] or [canary] settings", other),
         case("checking", "checking", checking),
         case("check-slow", "for 7 minutes", hanging),
         case("staging", "2 package(s)", staging),
@@ -196,7 +196,7 @@ fn waiting_cases() -> Vec<VerdictCase> {
         case("inhibited", "backup", held_off),
         VerdictCase {
             act: false,
-            ..case("strategy-off", "never touches", staged_state(time_in_window()))
+            ..case("strategy-off", "never installs or reboots", staged_state(time_in_window()))
         },
         VerdictCase {
             now: now(NOON, 10_000_000),
@@ -213,7 +213,7 @@ fn waiting_cases() -> Vec<VerdictCase> {
         VerdictCase {
             schedule: spread,
             now: at(-3600),
-            ..case("spread", "turn", staged_state(time_in_window()))
+            ..case("spread", "staggered", staged_state(time_in_window()))
         },
     ]
 }
@@ -232,7 +232,7 @@ fn queue_cases() -> Vec<VerdictCase> {
     vec![
         case("queued", "joining", queued_state(None)),
         case("queued", "for a slot", queued_state(group_view(GroupSemaphore::default(), false))),
-        case("queued", "settles", queued_state(group_view(GroupSemaphore::default(), true))),
+        case("queued", "pausing after an unlock", queued_state(group_view(GroupSemaphore::default(), true))),
         case("queued", "web-2", queued_state(group_view(taken, false))),
         case(
             "halted",
@@ -275,18 +275,18 @@ fn phase_cases() -> Vec<VerdictCase> {
     };
     vec![
         case("probing", "blockers", Phase::Probing { job: p() }),
-        case("leaving", "ticket", Phase::Leaving),
-        case("preflight", "slot is held", Phase::Preflight { job: p() }),
+        case("leaving", "leaving the queue", Phase::Leaving),
+        case("preflight", "holding a slot", Phase::Preflight { job: p() }),
         case("draining", "draining", Phase::Draining { job: p() }),
         case("recording", "running", Phase::Recording { job: p() }),
         case("applying", "installing", Phase::Applying { job: p(), attempts: 1 }),
         case("deciding", "reboot", Phase::Deciding { job: p() }),
         case("rebooting", "kernel", rebooting),
         case("restoring", "starting", Phase::Restoring { job: p() }),
-        case("verifying", "settled", verifying(&[])),
+        case("verifying", "stays healthy", verifying(&[])),
         case("not-healthy", "web.service", verifying(&["web.service is failed"])),
         with_starting_unit(case("still-starting", "db.service", verifying(&[]))),
-        case("confirming", "good", Phase::Confirming { job: p() }),
+        case("confirming", "new state", Phase::Confirming { job: p() }),
         case(
             "returning",
             "into service",
@@ -294,7 +294,7 @@ fn phase_cases() -> Vec<VerdictCase> {
         ),
         case(
             "releasing",
-            "slot back",
+            "releasing the slot",
             Phase::Releasing { job: p(), ended: lockkeeper_core::cycle::state::CycleOutcome::Done },
         ),
         case("undoing", "web.service", undoing),
@@ -357,7 +357,7 @@ fn secondary_problems_are_reported_with_the_main_verdict() {
     retrying.store.error = Some(("refused".to_owned(), wall(NIGHT)));
     assert_eq!(codes(&retrying), ["lock-store-unreachable", "retrying"]);
     let why = explain(&retrying, &policy("web-1"), time_in_window()).verdict.text;
-    assert_eq!(why, "the slot is not given back yet: etcd is gone");
+    assert_eq!(why, "cannot release the slot yet: etcd is gone");
 }
 
 #[test]
@@ -466,7 +466,7 @@ fn last_blocker_is_reported_outside_the_window_while_work_is_pending() {
     assert_eq!(explanation.verdict.code, "window-closed");
     let also = &explanation.also[0];
     assert_eq!(also.code, "probe-unknown");
-    assert!(also.text.contains("the last attempt was given up: Prometheus"), "{also:?}");
+    assert!(also.text.contains("the last attempt was aborted: Prometheus"), "{also:?}");
     assert!(has_trouble(&doctor_findings(explanation, noon)));
     // Without pending work, the blocker is forgotten.
     state.staged = None;
