@@ -8,7 +8,7 @@ use std::{
 };
 
 use lockkeeper_config::{
-    self as config, ConfigSources, LoadedConfig,
+    ConfigSources, LoadedConfig,
     settings::{Settings, Strategy},
 };
 use lockkeeper_core::{
@@ -22,7 +22,7 @@ use lockkeeper_core::{
         policy::Policy,
         progress::Progress,
         resume::resume,
-        state::{Phase, PhaseTask, STATE_FILE_NAME, State},
+        state::{Phase, STATE_FILE_NAME, State},
         step::{Step, next_wakeup, step},
         verdict::{Verdict, VerdictCode},
     },
@@ -32,18 +32,18 @@ use lockkeeper_core::{
         change::{AdminOp, SemaphoreChange},
         halts::HaltExpiryTracker,
         overdue::OverdueTracker,
-        semaphore::{GroupView, GroupViews},
+        semaphore::GroupViews,
     },
     reboot::{reboot_kind, stale::StaleReport},
-    text::{self, Precision},
+    text::{self},
     time::{MonotonicTime, Now},
 };
-use lockkeeper_host::{boot::boot_id, node, state_file};
+use lockkeeper_host::{boot::boot_id, node};
 use lockkeeper_lock::{SlotStore, configured};
 use lockkeeper_systemd::{Systemd, this_boot::BootError};
 use sd_notify::NotifyState;
 use tokio::sync::{mpsc, watch};
-use tracing::{debug, error, info, warn};
+use tracing::{debug, info, warn};
 
 use super::{
     disk::{self, StateChange, StateWriter},
@@ -60,15 +60,14 @@ use super::{
     snapshot::AgentSnapshot,
 };
 
+mod reload;
+
 /// How often the fleet's lock store is polled in the background.
 const STORE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often the time zone and host name are polled, because the agent is not notified when they
 /// change.
 const HOST_POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Timeout for releasing a stale lock slot. A failed release is retried later.
-const STALE_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The running agent: its settings, its state, and the handles of its background tasks.
 #[derive(Debug)]
@@ -445,161 +444,6 @@ impl Agent {
                 debug!("group {group} could not be changed: {}", chain(&error));
             }
         });
-    }
-
-    /// Recomputes maintenance windows and freezes for a new time zone. Uses the files as last
-    /// loaded, so edits that have not been reloaded do not take effect.
-    fn apply_time_zone_change(&mut self) -> Result<(), AgentError> {
-        match self.sources.evaluate(&self.paths.config_root) {
-            Ok(loaded) => self.apply_settings(loaded.settings),
-            Err(errors) => self.refuse_reload(chain(&errors)),
-        }
-    }
-
-    /// Reloads the configuration. If it is invalid, keeps the old one and reports the errors.
-    fn reload(&mut self) -> Result<(), AgentError> {
-        match config::load(&self.paths.config_root) {
-            Ok(loaded) => {
-                last_good::save(&self.paths, &loaded);
-                self.config_problem = None;
-                self.sources = loaded.sources;
-                self.apply_settings(loaded.settings)
-            }
-            Err(errors) => self.refuse_reload(chain(&errors)),
-        }
-    }
-
-    /// Applies `settings`, or makes them pending if they select a different lock.
-    fn apply_settings(&mut self, settings: Settings) -> Result<(), AgentError> {
-        if settings.lock_selection() == self.settings.lock_selection() {
-            self.pending_settings = None;
-            return self.activate_settings(settings);
-        }
-        let must_wait = !self.may_switch_lock(&settings);
-        self.pending_settings = Some(settings);
-        if must_wait {
-            // A queued node leaves the queue. A running cycle finishes with the lock that it
-            // started with.
-            self.policy.may_act = false;
-            let why = "another lock is configured, and takes effect once this node holds no slot";
-            info!("{why}");
-            self.config_problem = Some(why.to_owned());
-        }
-        self.handle_event(Event::PolicyChanged).map(drop)
-    }
-
-    /// Returns whether `settings`, which select a different lock or different connection settings
-    /// for it, may take effect now.
-    ///
-    /// A slot holder switches connection settings at once, because the old ones may be why it
-    /// cannot release the slot. A queued node leaves the queue first, because its wait still uses
-    /// the old connection.
-    fn may_switch_lock(&self, settings: &Settings) -> bool {
-        let is_same_lock =
-            || settings.lock_selection().is_same_lock(&self.settings.lock_selection());
-        lock_switch::is_free_of_lock(&self.state)
-            || (self.state.phase.job_holding_slot().is_some() && is_same_lock())
-            || self.is_lock_gone()
-    }
-
-    /// Returns whether the node is back in service but keeps failing to release its slot, because
-    /// the lock store is gone. If a different lock is configured, there is no point in waiting for
-    /// the old one.
-    fn is_lock_gone(&self) -> bool {
-        let release_keeps_failing = matches!(
-            (&self.state.phase, &self.state.task),
-            (Phase::Releasing { .. }, PhaseTask::Later { tries, .. }) if *tries >= lock_switch::MAX_LEAVE_ATTEMPTS
-        );
-        // With a reachable etcd, the release may just be waiting for a member to become healthy.
-        release_keeps_failing
-            && (self.settings.strategy != Strategy::EtcdLock || self.state.store.error.is_some())
-    }
-
-    /// Releases a slot that the lock attributes to this idle node, which happens when the lock
-    /// store reverts to an older copy. The main loop awaits the release, so that no new slot is
-    /// requested meanwhile. A write that arrives after the timeout finds the lock changed, and has
-    /// no effect.
-    async fn release_stale_slot(&mut self) {
-        let (Phase::Steady, Some(identity), Some(views)) =
-            (&self.state.phase, &self.state.identity, &self.state.store.view)
-        else {
-            return;
-        };
-        let node = &self.policy.node;
-        let own_nonce = |view: &GroupView| identity.nonce_of(view.slots.holder(node)?);
-        let Some(nonce) = views.values().find_map(own_nonce) else { return };
-        let held = views.iter().filter(|(_, view)| own_nonce(view) == Some(nonce));
-        let groups: Vec<String> = held.map(|(group, _)| group.clone()).collect();
-        warn!(
-            "the lock lists this node as holding a slot in {}, which it no longer needs: releasing the slot",
-            groups.join(", ")
-        );
-        let release = Box::pin(self.store.release(&groups, node, nonce, self.settings.lock.settle));
-        match tokio::time::timeout(STALE_RELEASE_TIMEOUT, release).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!("cannot release the stale slot yet: {}", chain(&error)),
-            Err(_elapsed) => {
-                warn!(
-                    "cannot release the stale slot yet: no response within {}",
-                    text::duration(STALE_RELEASE_TIMEOUT, Precision::Seconds)
-                );
-            }
-        }
-        // The cached view of the lock store is now out of date.
-        self.state.store = lockkeeper_core::cycle::state::LockStoreSnapshot::default();
-        self.last_store_poll = Some(now().mono);
-    }
-
-    /// Applies the pending settings as soon as it is safe to switch locks.
-    fn apply_pending_settings(&mut self) -> Result<(), AgentError> {
-        match self.pending_settings.take() {
-            Some(settings) if self.may_switch_lock(&settings) => {
-                if self.is_lock_gone()
-                    && !settings.lock_selection().is_same_lock(&self.settings.lock_selection())
-                {
-                    warn!(
-                        "the lock in which this node held a slot is unreachable: switching to the newly \
-                            configured lock. If the old lock comes back, the slot will still be taken there; \
-                            release it with: rebootctl unlock {}",
-                        self.policy.node
-                    );
-                }
-                match state_file::write(
-                    &lock_switch::lock_choice_path(&self.paths),
-                    &settings.lock_selection(),
-                ) {
-                    Err(error) if error.is_full() => {
-                        self.pending_settings = Some(settings);
-                        return Ok(());
-                    }
-                    written => written?,
-                }
-                self.config_problem = None;
-                lock_switch::leave_fleet_if_needed(&self.paths, &self.settings, &settings);
-                self.store =
-                    Arc::new(configured::store_from_settings(&settings, &self.paths.state_dir));
-                self.state.store = lockkeeper_core::cycle::state::LockStoreSnapshot::default();
-                self.last_store_poll = None;
-                self.activate_settings(settings)
-            }
-            pending => {
-                self.pending_settings = pending;
-                Ok(())
-            }
-        }
-    }
-
-    fn activate_settings(&mut self, settings: Settings) -> Result<(), AgentError> {
-        self.settings = settings;
-        self.policy = policy::from_settings(&self.settings, &self.policy.node, &self.policy.name);
-        info!("the configuration was reloaded");
-        self.handle_event(Event::PolicyChanged).map(drop)
-    }
-
-    fn refuse_reload(&mut self, why: String) -> Result<(), AgentError> {
-        error!("the configuration was not reloaded, and the old one stays in force: {why}");
-        self.config_problem = Some(why);
-        self.handle_event(Event::PolicyChanged).map(drop)
     }
 }
 

@@ -270,3 +270,26 @@ fn image_slots_from_releases_still_load() {
         assert!(storage.is_denied(&"3".repeat(64)).unwrap());
     }
 }
+
+/// A staged plan is installed only while the id of the selection rules is unchanged. The id hashes
+/// `Debug` output, so renaming a variant would discard every staged plan in an upgrade.
+#[test]
+fn selection_rules_keep_their_released_ids() {
+    let id = |text: &str| {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("lockkeeper.toml");
+        fs::write(&file, text).unwrap();
+        lockkeeper_config::load_file(&file).unwrap().settings.selection_rules_id()
+    };
+    for (packages, released) in [
+        ("", "1fa83878972505d5"),
+        ("origins = 'all'", "1c871d4c2257fe5f"),
+        ("origins = 'security'", "4d8332f0b5509ab3"),
+        (
+            "origins = ['o=Lab']\nnew_dependencies = 'refuse'\nremovals = 'allow'\nphased = 'ignore'",
+            "d1d25d2d894662a7",
+        ),
+    ] {
+        assert!(id(&format!("[packages]\n{packages}")).starts_with(released), "{packages}");
+    }
+}

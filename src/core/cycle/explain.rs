@@ -7,7 +7,12 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    failure_reason, gate,
+    gate,
+    package_verdicts::{
+        canary_wait_verdict, denied_plan_verdicts, failed_packages_verdict, mentions_refusal,
+        no_space_verdict, refused_update_verdict, release_upgrade_verdict,
+        rollback_refused_verdict, rolled_back_verdict, security_kept_back_verdict,
+    },
     policy::Policy,
     state::{HoldOff, Job, JobPurpose, Phase, PhaseTask, PreparationTask, State},
     verdict::{ConcernLevel, Verdict, VerdictCode},
@@ -15,14 +20,10 @@ use super::{
 use crate::{
     fleet::outage,
     lock::semaphore::{GroupView, GroupViews, Holder},
-    packages::{choice::KeepBackCode, plan::PlanId},
     reboot::rate_limit::already_rebooted_for,
     time::Now,
     workloads::health::Evidence,
 };
-
-/// The most packages that one verdict lists by name.
-const MAX_NAMED_PACKAGES: usize = 5;
 
 /// Why the agent is acting or waiting, as `rebootctl explain` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -463,115 +464,6 @@ fn ineffective_reboot_verdict(state: &State) -> Option<Verdict> {
         }
         Evidence::Yes { .. } | Evidence::No | Evidence::Unknown { .. } => None,
     }
-}
-
-/// Reports an update whose installation was refused, whether or not it has been staged again since.
-fn refused_update_verdict(state: &State) -> Option<Verdict> {
-    let refused = state.refused.as_ref()?;
-    let names: Vec<&str> =
-        refused.packages.iter().map(|p| p.name.as_str()).take(MAX_NAMED_PACKAGES).collect();
-    let more = refused.packages.len().saturating_sub(names.len());
-    let package_list = match (names.join(", "), more) {
-        (none, _) if none.is_empty() => String::new(),
-        (names, 0) => format!(" ({names})"),
-        (names, more) => format!(" ({names} and {more} more)"),
-    };
-    let text = format!(
-        "an update{package_list} is pending, because it could not be installed: {}",
-        refused.why
-    );
-    Some(Verdict::new(VerdictCode::UpdateWaits, text).since(refused.since))
-}
-
-/// Reports packages that failed to install and are now left out of updates.
-fn failed_packages_verdict(state: &State) -> Option<Verdict> {
-    let faulty =
-        state.preparation.kept_back.iter().filter(|kept| kept.why.code == KeepBackCode::Failed);
-    let entries: Vec<String> =
-        faulty.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect();
-    let text = format!(
-        "an update is kept back: {}",
-        failure_reason::join_sentences(&entries, failure_reason::MAX_BYTES)
-    );
-    (!entries.is_empty()).then(|| Verdict::new(VerdictCode::UpdateWaits, text))
-}
-
-fn rollback_refused_verdict(state: &State) -> Option<Verdict> {
-    state.rollback.as_ref()?.refusal_verdict()
-}
-
-/// Reports package versions that `rebootctl rollback` has removed, and that the archive still
-/// offers.
-fn rolled_back_verdict(state: &State) -> Option<Verdict> {
-    Some(Verdict::new(
-        VerdictCode::RolledBack,
-        describe_kept_back(state, &KeepBackCode::RolledBack)?,
-    ))
-}
-
-fn mentions_refusal(verdict: &Verdict, state: &State) -> bool {
-    state.refused.as_ref().is_some_and(|refused| verdict.text.contains(&refused.why))
-}
-
-fn denied_plan_verdicts(state: &State) -> impl Iterator<Item = Verdict> {
-    state.preparation.offered.iter().filter_map(|offered: &PlanId| {
-        let denied = state.denied.get(offered)?;
-        let (id, why) = (offered.short(), &denied.reason);
-        let text = format!(
-            "{id} failed on this machine: {why} (run `rebootctl allow {id}` to try it again)"
-        );
-        Some(Verdict::new(VerdictCode::Denied, text).since(denied.at))
-    })
-}
-
-/// Reports that this machine is being upgraded to another release of its distribution.
-fn release_upgrade_verdict(state: &State) -> Option<Verdict> {
-    let why = state.preparation.kept_back.iter().map(|kept| &kept.why);
-    let why = why.into_iter().find(|why| why.code == KeepBackCode::NewRelease)?;
-    Some(Verdict::new(VerdictCode::NewRelease, &why.text))
-}
-
-/// Reports updates that are kept back for lack of disk space.
-fn no_space_verdict(state: &State) -> Option<Verdict> {
-    Some(Verdict::new(VerdictCode::NoRoom, describe_kept_back(state, &KeepBackCode::Space)?))
-}
-
-/// Reports updates that the canary group has not verified yet, or whose soak time has not passed.
-fn canary_wait_verdict(state: &State) -> Option<Verdict> {
-    Some(Verdict::new(VerdictCode::CanaryWaits, describe_kept_back(state, &KeepBackCode::Canary)?))
-}
-
-/// Names the first update that is kept back with `code`, and counts the others.
-fn describe_kept_back(state: &State, code: &KeepBackCode) -> Option<String> {
-    let mut kept = state.preparation.kept_back.iter().filter(|kept| kept.why.code == *code);
-    let first = kept.next()?;
-    let more = match kept.count() {
-        0 => String::new(),
-        more => format!(" (and {more} more)"),
-    };
-    Some(format!("the update of {}{more} is kept back: {}", first.name, first.why.text))
-}
-
-/// Reports security updates that stay kept back until an administrator acts.
-fn security_kept_back_verdict(state: &State) -> Option<Verdict> {
-    let since = state.preparation.security_kept_back_since?;
-    let kept_back: Vec<_> = state
-        .preparation
-        .kept_back
-        .iter()
-        .filter(|kept| kept.is_blocked_security_update())
-        .collect();
-    let entries = kept_back
-        .iter()
-        .take(MAX_NAMED_PACKAGES)
-        .map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text));
-    let entries = entries.collect::<Vec<_>>().join("; ");
-    let more = match kept_back.len().saturating_sub(MAX_NAMED_PACKAGES) {
-        0 => String::new(),
-        more => format!("; and {more} more"),
-    };
-    let text = format!("security updates are kept back: {entries}{more}");
-    (!kept_back.is_empty()).then(|| Verdict::new(VerdictCode::SecurityWaits, text).since(since))
 }
 
 fn retrying_verdict(state: &State) -> Option<Verdict> {

@@ -13,6 +13,7 @@ pub mod hook;
 pub mod identity;
 pub mod invariants;
 pub mod job;
+mod package_verdicts;
 pub mod policy;
 pub mod progress;
 pub mod resume;

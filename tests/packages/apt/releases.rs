@@ -282,7 +282,8 @@ async fn a_package_whose_digest_differs_from_the_release_is_kept_back() {
     fixture.publish_packages("1.0.0", vec![swapped, fixture.archive_package("beta", "1.1")]).await;
     let (report, _) = fixture.check().await;
     assert_eq!(version_changes(report.plan.as_ref().unwrap()), ["beta 1.0 1.1"]);
-    let expected = "the package file in the archive does not match the digest in release 1.0.0 of stable";
+    let expected =
+        "the package file in the archive does not match the digest in release 1.0.0 of stable";
     assert!(
         kept_back_by_release(&report).iter().any(|kept| kept.ends_with(expected)),
         "{:?}",
@@ -367,10 +368,7 @@ async fn expired_channel_metadata_blocks_all_installs() {
     };
     assert_eq!(find_blocker(expiry - Duration::from_secs(1)), None);
     let blocker = find_blocker(expiry).unwrap();
-    assert!(
-        blocker.starts_with("the channel metadata for release 1.0.0 expired at "),
-        "{blocker}"
-    );
+    assert!(blocker.starts_with("the channel metadata for release 1.0.0 expired at "), "{blocker}");
     // Metadata is valid for two weeks, so metadata signed three weeks ago has expired.
     let long_ago = clock::wall() - Duration::from_secs(21 * 24 * 3600);
     fixture.publisher().refresh(long_ago).await.unwrap();
@@ -378,9 +376,7 @@ async fn expired_channel_metadata_blocks_all_installs() {
     assert_eq!(report.plan, None);
     let problem = release.problem.unwrap();
     assert!(problem.contains("the signatures have expired"), "{problem}");
-    assert!(
-        kept_back_by_release(&report).iter().all(|kept| kept.contains("is no longer trusted"))
-    );
+    assert!(kept_back_by_release(&report).iter().all(|kept| kept.contains("is no longer trusted")));
 }
 
 #[tokio::test]

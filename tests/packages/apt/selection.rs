@@ -259,7 +259,10 @@ async fn deny_and_allow_lists_keep_back_packages_and_their_dependants() {
     assert_eq!(line_for(&report, "lib"), "lib 1 2 denied");
     assert_eq!(line_for(&report, "app"), "app 1 2 needs");
     let app = &report.kept_back[0].why.text;
-    assert_eq!(app, "Depends: lib (>= 2) but 1 is to be installed; lib is kept back: packages.deny names it");
+    assert_eq!(
+        app,
+        "Depends: lib (>= 2) but 1 is to be installed; lib is kept back: packages.deny names it"
+    );
 
     let report = check_report(&system, |packages| packages.allow = vec!["lib".to_owned()]).await;
     assert_eq!(planned_changes(&report), ["lib 1 2"]);

@@ -464,7 +464,10 @@ async fn an_lvm_snapshot_is_rejected_for_an_unsupported_file_system_or_mount_lay
     );
     tmpfs("boot");
     let why = check(&layout).await;
-    assert!(why.contains("var/lib/lockkeeper is on the root file system and would be rolled back"), "{why}");
+    assert!(
+        why.contains("var/lib/lockkeeper is on the root file system and would be rolled back"),
+        "{why}"
+    );
     tmpfs("usr");
     let why = check(&layout).await;
     assert!(why.contains("/usr is not on the root file system"), "{why}");

@@ -222,7 +222,9 @@ async fn values_with_special_characters_are_not_rendered_by_default() {
     let output = bench.run_once(&[]);
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        stderr(&output).contains("/service/b is skipped, because its name or value contains special characters"),
+        stderr(&output).contains(
+            "/service/b is skipped, because its name or value contains special characters"
+        ),
         "{}",
         stderr(&output)
     );

@@ -142,7 +142,8 @@ async fn a_corrupt_store_is_reported_with_recovery_advice() {
         let output = output.unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success());
-        let sentence = format!("cannot open {}: it is damaged. Restore it from a backup", file.display());
+        let sentence =
+            format!("cannot open {}: it is damaged. Restore it from a backup", file.display());
         assert!(stderr.contains(&sentence), "{stderr}");
         assert!(std::fs::read(&file).unwrap() == damaged, "the file was changed");
     }
@@ -167,7 +168,9 @@ fn simulate_version_0_1_crash(file: &Path) -> Vec<u8> {
 /// Starts the hub, or returns `None` after asserting that the hub reported a corrupt store.
 fn start_unless_corrupt(config: &Path) -> Option<RunningHub> {
     try_start_hub(config)
-        .inspect_err(|log| assert!(log.contains("it is damaged. Restore it from a backup"), "{log}"))
+        .inspect_err(|log| {
+            assert!(log.contains("it is damaged. Restore it from a backup"), "{log}")
+        })
         .ok()
 }
 

@@ -118,7 +118,10 @@ async fn with_tokens_configured_only_clients_with_a_valid_token_are_served() {
     std::fs::write(&client_token_file, "an-old-one-that-is-void").unwrap();
     let error = release(&server).await.unwrap_err();
     assert!(matches!(error, StoreError::Unusable { .. }));
-    assert!(error.to_string().contains("401 unauthorized: this server requires a token"), "{error}");
+    assert!(
+        error.to_string().contains("401 unauthorized: this server requires a token"),
+        "{error}"
+    );
     let missing_file = FleetLockServer {
         token_file: Some(secrets.0.path().join("lost")),
         ..client_settings(&url)

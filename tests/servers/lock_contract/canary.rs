@@ -41,7 +41,8 @@ async fn an_unreadable_canary_report_is_an_error() {
     let etcd = Cluster::start(1).await;
     let store = store(&etcd);
     store.publish_verified("canary", "a", &verified("a", "1")).await.unwrap();
-    for (value, expected) in [("{}", "not a valid lockkeeper value"), (r#"{"schema":2}"#, "a newer")]
+    for (value, expected) in
+        [("{}", "not a valid lockkeeper value"), (r#"{"schema":2}"#, "a newer")]
     {
         let key = format!("{PREFIX}/groups/canary/verified/b");
         etcd.client().await.put(key, value, None).await.unwrap();

@@ -125,7 +125,10 @@ async fn without_a_quorum_the_survivor_still_lists_the_other_members() {
     assert_eq!(found.members.len(), 3);
     assert_eq!(found.voters().filter(|member| member.is_local()).count(), 1);
     let message = found.check_health().unwrap_err().to_string();
-    assert!(message.contains("m1 is unhealthy") && message.contains("m2 is unhealthy"), "{message}");
+    assert!(
+        message.contains("m1 is unhealthy") && message.contains("m2 is unhealthy"),
+        "{message}"
+    );
     assert!(matches!(found.quorum_risk(), Evidence::Yes { .. }));
     cluster.restart(1);
     cluster.restart(2);

@@ -90,11 +90,7 @@ fn keys_that_map_to_no_valid_group_are_refused() {
             format!("{locksmith}groups/a%2Fb/semaphore"),
             "not a valid group name in lockkeeper",
         ),
-        (
-            ForeignLockProgram::Locksmith,
-            format!("{locksmith}holders/a"),
-            "not a semaphore key",
-        ),
+        (ForeignLockProgram::Locksmith, format!("{locksmith}holders/a"), "not a semaphore key"),
         (
             ForeignLockProgram::Locksmith,
             format!("{locksmith}groups/etcd-members/semaphore"),

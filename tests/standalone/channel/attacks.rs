@@ -452,7 +452,10 @@ async fn nodes_follow_key_rotations() {
     let away = lab.dir.path().join("away.pem");
     fs::rename(lab.key_path("root-2"), &away).unwrap();
     let message = lab.publisher().renew_root(&[], &[], now).await.unwrap_err().to_string();
-    assert_eq!(message, "2 root keys must sign, but only 1 could be found: pass the others with --key FILE");
+    assert_eq!(
+        message,
+        "2 root keys must sign, but only 1 could be found: pass the others with --key FILE"
+    );
     lab.publisher().renew_root(&[], &[away], now).await.unwrap();
     assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0", "2.0.0"]);
 }

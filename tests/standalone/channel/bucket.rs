@@ -51,7 +51,10 @@ async fn publishing_to_a_bucket_uploads_only_new_files() {
     let stderr = run_failing_with_env(&channel_dir, &publish, &s3_env("another")).await;
     assert!(stderr.contains("403") && stderr.contains("Signature"), "{stderr}");
     let stderr = run_failing_with_env(&channel_dir, &publish, &s3_env(SECRET)[..1]).await;
-    assert!(stderr.contains("the environment variable AWS_SECRET_ACCESS_KEY is not set"), "{stderr}");
+    assert!(
+        stderr.contains("the environment variable AWS_SECRET_ACCESS_KEY is not set"),
+        "{stderr}"
+    );
     assert!(!store.join("bucket/prod").exists());
 
     let publish = async |expected: &str| {
@@ -79,5 +82,8 @@ async fn publishing_to_a_bucket_uploads_only_new_files() {
     huge.set_len((5 << 30) + 1).unwrap();
     let stderr =
         run_failing_with_env(&channel_dir, &["publish", "s3://bucket/prod"], &s3_env(SECRET)).await;
-    assert!(stderr.contains("has 5368709121 bytes, but a bucket accepts at most 5 GiB"), "{stderr}");
+    assert!(
+        stderr.contains("has 5368709121 bytes, but a bucket accepts at most 5 GiB"),
+        "{stderr}"
+    );
 }

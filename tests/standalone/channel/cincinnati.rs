@@ -92,7 +92,10 @@ async fn invalid_graph_response_does_not_permit_an_update() {
     for (fault, expected) in [
         (HttpFault::Status(500), "500"),
         (HttpFault::Text(b"<html>".to_vec()), "cannot be parsed"),
-        (HttpFault::Text(br#"{"nodes": [], "edges": [[0, 1]]}"#.to_vec()), "has an edge from 0 to 1"),
+        (
+            HttpFault::Text(br#"{"nodes": [], "edges": [[0, 1]]}"#.to_vec()),
+            "has an edge from 0 to 1",
+        ),
         (HttpFault::Endless, "too large"),
     ] {
         server.inject_fault("os_version=1.0.0", fault);

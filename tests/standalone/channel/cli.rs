@@ -83,12 +83,16 @@ async fn release_is_added_promoted_mirrored_and_recalled() {
     assert_eq!(run_ok_with_env(channel_dir, &verify, &no_ca_env).await, report);
     let mirror = channel_dir.join("mirror");
     let mirror = ["mirror", server.url.as_str(), mirror.to_str().unwrap(), "--root", root];
-    assert!(run_ok(channel_dir, &mirror).await.starts_with("3 files downloaded, 0 already present;"));
-    assert!(run_ok(channel_dir, &mirror).await.starts_with("0 files downloaded, 3 already present;"));
+    assert!(
+        run_ok(channel_dir, &mirror).await.starts_with("3 files downloaded, 0 already present;")
+    );
+    assert!(
+        run_ok(channel_dir, &mirror).await.starts_with("0 files downloaded, 3 already present;")
+    );
 
     // If the server truncates a file while the recall is being mirrored, the mirror keeps its
     // previous content.
-    run_ok(channel_dir, &["recall", "2026.9.0", "--reason", "boots no more"]).await;
+    run_ok(channel_dir, &["recall", "2026.9.0", "--reason", "boots no\u{1b}more"]).await;
     run_ok(channel_dir, &["publish", target]).await;
     server.inject_fault("channel-stable.json", HttpFault::Truncated(10));
     let stderr = run_failing(channel_dir, &mirror).await;
@@ -172,7 +176,9 @@ async fn image_is_published_mirrored_and_verified_with_its_release() {
     run_ok(channel_dir, &["verify", server.url.as_str(), "--root", root]).await;
     let mirror = channel_dir.join("mirror");
     let mirror = ["mirror", server.url.as_str(), mirror.to_str().unwrap(), "--root", root];
-    assert!(run_ok(channel_dir, &mirror).await.starts_with("5 files downloaded, 0 already present;"));
+    assert!(
+        run_ok(channel_dir, &mirror).await.starts_with("5 files downloaded, 0 already present;")
+    );
     server.inject_fault(".index", HttpFault::Truncated(10));
     let stderr = run_failing(channel_dir, &["verify", server.url.as_str(), "--root", root]).await;
     assert!(stderr.contains("the file is too short"), "{stderr}");

@@ -110,7 +110,9 @@ async fn node_takes_only_the_channel_release_that_the_server_offers() {
     assert_eq!(found.as_deref(), Some("1.1.0"));
     assert_eq!(
         held,
-        [format!("1.2.0 is not currently allowed for this node by {server_url}: the server offers 1.1.0")]
+        [format!(
+            "1.2.0 is not currently allowed for this node by {server_url}: the server offers 1.1.0"
+        )]
     );
     // The server cannot make the node take an unsigned release or an older one.
     for other in ["9.0.0", "0.9.0"] {
@@ -367,7 +369,10 @@ async fn update_check_waits_for_the_window_and_an_accepted_offer_outlasts_it() {
             .unwrap()
     };
     let paced = check(UpdateCheckTiming::Later(None)).await;
-    assert_eq!(paced.why.as_deref(), Some("the server is queried only when this node may start an update"));
+    assert_eq!(
+        paced.why.as_deref(),
+        Some("the server is queried only when this node may start an update")
+    );
     assert!(paced.versions.is_empty());
     assert_eq!(
         fixture.node_status(),

@@ -87,7 +87,9 @@ async fn recall_also_applies_to_channels_that_lack_the_rollback_target() {
     assert_eq!(stderr, "there is no release 1.7.0 in alpha, stable");
     let stdout = run_ok(channel_dir, &recall("1.0.0")).await;
     assert!(
-        stdout.ends_with("no release 1.0.0 in alpha: nodes there that run 2.0.0 are not rolled back\n"),
+        stdout.ends_with(
+            "no release 1.0.0 in alpha: nodes there that run 2.0.0 are not rolled back\n"
+        ),
         "{stdout}"
     );
     assert_eq!(next_release(channel_dir, "stable", Some("2.0.0")).await.as_deref(), Some("1.0.0"));

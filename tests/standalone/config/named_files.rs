@@ -73,7 +73,9 @@ fn every_named_file_must_be_readable_and_usable() {
 fn a_template_with_an_unknown_name_is_reported() {
     let machine =
         root_with_file("notify.webhook_template_file = @", r#"{"a": "{{subjekt}}"}"#, 0o644);
-    assert!(file_problems(&machine).contains("the template has the unknown placeholder \"subjekt\""));
+    assert!(
+        file_problems(&machine).contains("the template has the unknown placeholder \"subjekt\"")
+    );
 }
 
 #[test]

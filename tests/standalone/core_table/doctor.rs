@@ -138,7 +138,10 @@ fn healthy_cluster_is_reported_as_healthy() {
     assert_eq!(finding_codes(&findings), ["member-here", "etcd-well", "lock-well", "machine-well"]);
     assert!(!has_trouble(&findings));
     assert!(findings[0].text.contains("m1 runs on this machine"));
-    assert_eq!(findings[1].text, "etcd 3.5.16: 3 voting member(s), all healthy, 2 needed; m1 leads");
+    assert_eq!(
+        findings[1].text,
+        "etcd 3.5.16: 3 voting member(s), all healthy, 2 needed; m1 leads"
+    );
 }
 
 #[test]
@@ -298,10 +301,7 @@ fn lost_quorum_is_reported_once_and_recovery_uses_the_most_current_member() {
     let two_left =
         with_unresponsive_member(with_unresponsive_member(with_unresponsive_member(five, 3), 4), 5);
     assert!(
-        problem_findings(two_left)[0]
-            .commands
-            .join("\n")
-            .contains("# only on m2 (192.0.2.2:2380)")
+        problem_findings(two_left)[0].commands.join("\n").contains("# only on m2 (192.0.2.2:2380)")
     );
 }
 

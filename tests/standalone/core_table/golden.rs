@@ -103,7 +103,8 @@ fn describe_result(row: &Situation, step: &Step) -> String {
     parts.push(describe_task(row, &step.state));
     parts.extend(describe_changes(row, &step.state));
     if let Some(reason) = &step.ignored {
-        let reason = if reason.contains("unexpected result") { "unexpected result" } else { reason };
+        let reason =
+            if reason.contains("unexpected result") { "unexpected result" } else { reason };
         parts.push(format!("ignored: {reason}"));
     }
     parts.retain(|part| !part.is_empty());
@@ -146,7 +147,8 @@ fn describe_task(row: &Situation, state: &State) -> String {
         PhaseTask::Running { id, tries, .. } => format!("awaits {} (failed {tries})", id.0),
         PhaseTask::Later { at, tries, error, .. } => {
             let secs = at.since(row.now.mono).as_secs_f64();
-            let error = if error.contains("unexpected result") { "unexpected result" } else { error };
+            let error =
+                if error.contains("unexpected result") { "unexpected result" } else { error };
             let error = if error.is_empty() { String::new() } else { format!(": {error}") };
             let failed = if *tries == 0 { String::new() } else { format!(" (failed {tries})") };
             format!("again in {secs} s{failed}{error}")

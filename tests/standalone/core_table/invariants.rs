@@ -173,7 +173,10 @@ fn restart_completes_a_reboot_only_with_a_new_boot_id() {
             (1, Phase::Rebooting { .. }) | (2, Phase::Restoring { .. }) => {}
             (2, Phase::Applying { job, .. }) => assert!(job.at_boot, "{name}"),
             (1, Phase::Failed { .. }) => {
-                assert!(name.contains("fifth") || name.contains("five"), "{name}: must fail only after five reboot requests")
+                assert!(
+                    name.contains("fifth") || name.contains("five"),
+                    "{name}: must fail only after five reboot requests"
+                )
             }
             (_, phase) => panic!("{name}: {}", phase.name()),
         }

@@ -232,7 +232,11 @@ fn queue_cases() -> Vec<VerdictCase> {
     vec![
         case("queued", "joining", queued_state(None)),
         case("queued", "for a slot", queued_state(group_view(GroupSemaphore::default(), false))),
-        case("queued", "pausing after an unlock", queued_state(group_view(GroupSemaphore::default(), true))),
+        case(
+            "queued",
+            "pausing after an unlock",
+            queued_state(group_view(GroupSemaphore::default(), true)),
+        ),
         case("queued", "web-2", queued_state(group_view(taken, false))),
         case(
             "halted",
