@@ -35,7 +35,6 @@ use lockkeeper_core::{
         semaphore::GroupViews,
     },
     reboot::{reboot_kind, stale::StaleReport},
-    text::{self},
     time::{MonotonicTime, Now},
 };
 use lockkeeper_host::{boot::boot_id, node};

@@ -182,7 +182,7 @@ async fn reload_secrets_on_sighup(
                 info!("reloaded certificates and tokens");
             }
             Err(error) => {
-                error!("reload failed, keeping the previous certificates and tokens: {error:#}")
+                error!("reload failed, keeping the previous certificates and tokens: {error:#}");
             }
         }
     }

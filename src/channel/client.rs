@@ -128,8 +128,8 @@ impl ChannelClient {
             .transport(transport)
             .limits(METADATA_LIMITS)
             .datastore(work);
-        let loaded = loader.load().await;
-        let repository = loaded.map_err(|error| ChannelError::from_tuf("metadata", &error))?;
+        let result = loader.load().await;
+        let repository = result.map_err(|error| ChannelError::from_tuf("metadata", &error))?;
         self.store.reject_equivocation()?;
         self.store.commit()?;
         Ok(VerifiedChannel { repository })

@@ -227,13 +227,13 @@ impl HubFragment {
                 self.ticket_ttl = reader.located(path, node, duration_reader(secs(2), DAY));
             }
             "settle" => {
-                self.settle = reader.located(path, node, duration_reader(Duration::ZERO, DAY))
+                self.settle = reader.located(path, node, duration_reader(Duration::ZERO, DAY));
             }
             "ask_again" => {
                 self.ask_again = reader.located(path, node, duration_reader(Duration::ZERO, hour));
             }
             "etcd.endpoints" => {
-                self.endpoints = reader.located(path, node, address::read_endpoints)
+                self.endpoints = reader.located(path, node, address::read_endpoints);
             }
             "etcd.prefix" => self.prefix = reader.located(path, node, value::read_etcd_prefix),
             "etcd.timeout" => {
@@ -242,12 +242,12 @@ impl HubFragment {
             }
             "etcd.ca_file" => self.etcd_ca_file = reader.located(path, node, read_absolute_path),
             "etcd.cert_file" => {
-                self.etcd_cert_file = reader.located(path, node, read_absolute_path)
+                self.etcd_cert_file = reader.located(path, node, read_absolute_path);
             }
             "etcd.key_file" => self.etcd_key_file = reader.located(path, node, read_absolute_path),
             "etcd.user" => self.etcd_user = reader.located(path, node, value::read_etcd_user),
             "etcd.password_file" => {
-                self.etcd_password_file = reader.located(path, node, read_absolute_path)
+                self.etcd_password_file = reader.located(path, node, read_absolute_path);
             }
             "embedded.path" => self.embedded_path = reader.located(path, node, read_absolute_path),
             "groups" => self.groups = reader.located(path, node, read_group_slots),
@@ -255,7 +255,7 @@ impl HubFragment {
             "tls.cert_file" => self.cert_file = reader.located(path, node, read_absolute_path),
             "tls.key_file" => self.key_file = reader.located(path, node, read_absolute_path),
             "tls.client_ca_file" => {
-                self.client_ca_file = reader.located(path, node, read_absolute_path)
+                self.client_ca_file = reader.located(path, node, read_absolute_path);
             }
             "expected" => {
                 self.expected =
@@ -263,7 +263,7 @@ impl HubFragment {
             }
             "view.listen" => self.view_listen = reader.located(path, node, read_listen_address),
             "view.token_file" => {
-                self.view_token_file = reader.located(path, node, read_absolute_path)
+                self.view_token_file = reader.located(path, node, read_absolute_path);
             }
             _ => {
                 return path.starts_with("notify.") && self.notify.try_read_key(reader, path, node);

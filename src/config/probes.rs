@@ -86,7 +86,7 @@ impl ProbeEntry {
                 EffectiveValue::new(&format!("{prefix}.ca_file"), &self.ca_file),
             ]),
             ProbeTarget::Tcp(_) => {
-                keys.push(EffectiveValue::new(&format!("{prefix}.tcp"), &self.tcp))
+                keys.push(EffectiveValue::new(&format!("{prefix}.tcp"), &self.tcp));
             }
             ProbeTarget::Command(_) => {
                 keys.push(EffectiveValue::new(&format!("{prefix}.command"), &self.command));

@@ -14,7 +14,7 @@ use hyper::body::{Bytes, Frame};
 use lockkeeper_host::digest;
 use lockkeeper_http::{self as http, HttpError};
 use reqwest::{Body, Client, Response, StatusCode, header::CONTENT_LENGTH};
-use rusty_s3::{Bucket as Place, Credentials, S3Action, UrlStyle};
+use rusty_s3::{Bucket as BucketLocation, Credentials, S3Action, UrlStyle};
 use sync_wrapper::SyncStream;
 use tokio::io::AsyncReadExt as _;
 use url::Url;
@@ -93,7 +93,7 @@ pub enum Caching {
 
 /// A client for the objects under one key prefix in an S3 bucket.
 pub struct Bucket {
-    s3_bucket: Place,
+    location: BucketLocation,
     credentials: Credentials,
     prefix: String,
     client: Client,
@@ -136,14 +136,14 @@ impl Bucket {
             .unwrap_or_else(|| format!("https://s3.{region}.{}", aws_domain(&region)));
         let url =
             Url::parse(&server).map_err(|error| BucketError::EndpointUrl(server.clone(), error))?;
-        let s3_bucket = Place::new(url, style, name.to_owned(), region);
-        let s3_bucket = s3_bucket.map_err(|error| BucketError::Endpoint(server, error))?;
+        let location = BucketLocation::new(url, style, name.to_owned(), region);
+        let location = location.map_err(|error| BucketError::Endpoint(server, error))?;
         // Do not follow redirects: a redirected request would need a new signature.
         let client = http::client_builder(None)?.redirect(reqwest::redirect::Policy::none());
         let client = client.timeout(REQUEST_TIMEOUT).build().map_err(HttpError::Request)?;
         let dir = dir.trim_matches('/');
         let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
-        Ok(Self { s3_bucket, credentials, prefix, client })
+        Ok(Self { location, credentials, prefix, client })
     }
 
     /// Uploads a file unless the bucket already has an identical object. Returns whether it was
@@ -169,7 +169,7 @@ impl Bucket {
         if self.has_identical_object(&object, &digest, size).await? {
             return Ok(false);
         }
-        let mut action = self.s3_bucket.put_object(Some(&self.credentials), &object);
+        let mut action = self.location.put_object(Some(&self.credentials), &object);
         let cache_control = match caching {
             Caching::Immutable => "max-age=31536000, immutable",
             Caching::Revalidate => "no-cache",
@@ -202,7 +202,7 @@ impl Bucket {
     /// Downloads an object. Returns `None` if it does not exist or cannot be read.
     pub async fn download(&self, name: &str) -> Option<Vec<u8>> {
         let object = format!("{}{name}", self.prefix);
-        let action = self.s3_bucket.get_object(Some(&self.credentials), &object);
+        let action = self.location.get_object(Some(&self.credentials), &object);
         let response = self.client.get(action.sign(REQUEST_TIMEOUT)).send().await.ok()?;
         let response = response.status().is_success().then_some(response)?;
         http::read_body(response, MAX_DOWNLOAD_SIZE).await.ok()
@@ -215,7 +215,7 @@ impl Bucket {
         digest: &str,
         size: u64,
     ) -> Result<bool, BucketError> {
-        let action = self.s3_bucket.head_object(Some(&self.credentials), object);
+        let action = self.location.head_object(Some(&self.credentials), object);
         let response = self.client.head(action.sign(REQUEST_TIMEOUT)).send().await;
         let response = response.map_err(HttpError::Request)?;
         match response.status() {
@@ -278,7 +278,7 @@ mod tests {
             settings.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
         let bucket = Bucket::new(target, setting).map_err(|error| error.to_string())?;
-        Ok(bucket.s3_bucket.object_url(&format!("{}x.json", bucket.prefix)).to_string())
+        Ok(bucket.location.object_url(&format!("{}x.json", bucket.prefix)).to_string())
     }
 
     #[test]

@@ -130,7 +130,7 @@ impl Systemd {
             match job {
                 Ok(job) => jobs.push((job, name.clone())),
                 Err(error) => {
-                    drop(outcomes.insert(name.clone(), JobOutcome::Refused(chain(&error))))
+                    drop(outcomes.insert(name.clone(), JobOutcome::Refused(chain(&error))));
                 }
             }
         }

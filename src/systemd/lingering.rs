@@ -31,7 +31,7 @@ impl Systemd {
         for (uid, name, path) in rows.into_iter().filter(|(uid, ..)| *uid != 0) {
             match self.user_properties(&path).await {
                 Ok(properties) if properties.get("Linger") => {
-                    found.push(LingeringUser { name, uid })
+                    found.push(LingeringUser { name, uid });
                 }
                 Ok(_) => {}
                 // The user's last session has ended since the list was read.

@@ -160,7 +160,7 @@ impl Agent {
         match (&trouble, &road) {
             (Some(NetworkFault::ReplyLost(of)), Some(road)) => road.arm(of, Fault::LoseReplies),
             (Some(NetworkFault::DelayedRequest(request, _)), Some(road)) => {
-                road.arm(request, Fault::HoldRequest)
+                road.arm(request, Fault::HoldRequest);
             }
             (Some(NetworkFault::Slow(by)), Some(road)) => {
                 scene.tally.count("agent with a slow network");

@@ -89,7 +89,7 @@ pub fn normalize_state(
     normalize_phase(&mut state.phase);
     match &mut state.preparation.task {
         PreparationTask::Checking { id } | PreparationTask::Staging { id, .. } => {
-            *id = PREPARATION_EFFECT
+            *id = PREPARATION_EFFECT;
         }
         PreparationTask::Idle => {}
     }

@@ -204,7 +204,7 @@ impl EffectRunner {
             Effect::Apply(plan) => self.spawn(effect_name, id, apply_plan(context, plan)),
             Effect::RollBack(plan) => self.spawn(effect_name, id, roll_back_plan(context, plan)),
             Effect::ReadRebootEvidence => {
-                self.spawn(effect_name, id, read_reboot_evidence(context))
+                self.spawn(effect_name, id, read_reboot_evidence(context));
             }
             Effect::Repair => self.spawn(effect_name, id, packages::repair(context)),
             Effect::Reboot(boot) => {
@@ -220,7 +220,7 @@ impl EffectRunner {
                 );
             }
             Effect::FinishApplyAtBoot(plan) => {
-                self.spawn(effect_name, id, finish_apply_at_boot(context, plan))
+                self.spawn(effect_name, id, finish_apply_at_boot(context, plan));
             }
             Effect::Restore => {
                 let plan = state.phase.job_holding_slot().and_then(|job| job.plan.clone());

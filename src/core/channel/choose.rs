@@ -200,10 +200,11 @@ pub fn choose_release<'a>(
     let barrier = candidates.iter().rfind(ahead).copied();
     let mut target = None;
     for offer in candidates {
-        let hold = hold_reason(offer, barrier, node, now);
+        let blocker = hold_reason(offer, barrier, node, now);
         // A pacing server cannot hold back a rollback that the channel orders.
-        let hold = hold.or_else(|| pacer_hold_reason(offer, node).filter(|_| is_forward(offer)));
-        match hold {
+        let blocker =
+            blocker.or_else(|| pacer_hold_reason(offer, node).filter(|_| is_forward(offer)));
+        match blocker {
             None => {
                 target = Some(offer);
                 break;
@@ -387,7 +388,7 @@ mod tests {
                     n.pacing = Some(PacerResponse {
                         server: "a server".into(),
                         ..PacerResponse::default()
-                    })
+                    });
                 },
                 "2.0.0 is not currently allowed for this node by a server",
             ),

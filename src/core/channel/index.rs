@@ -278,7 +278,7 @@ mod tests {
             (
                 &|text| {
                     text[HEADER_SIZE + CHUNK_ENTRY_SIZE..HEADER_SIZE + CHUNK_ENTRY_SIZE + 32]
-                        .fill(7)
+                        .fill(7);
                 },
                 "a chunk twice",
             ),

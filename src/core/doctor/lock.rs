@@ -17,7 +17,7 @@ pub(super) fn diagnose(store: &StoreFacts) -> Vec<DoctorFinding> {
     for (group, result) in &store.groups {
         match result {
             Err(why) => {
-                findings.push(unreadable_finding(&format!("the lock of group {group}"), why))
+                findings.push(unreadable_finding(&format!("the lock of group {group}"), why));
             }
             Ok(view) => findings.extend(check_group(store, group, view)),
         }

@@ -186,10 +186,10 @@ impl Display for LockMigrationPlan {
                     writeln!(f, "{group}: refused, nothing is changed: {}", one_line(why))?;
                 }
                 GroupMigration::Stopped(why) => {
-                    writeln!(f, "{group}: stopped halfway: {}", one_line(why))?
+                    writeln!(f, "{group}: stopped halfway: {}", one_line(why))?;
                 }
                 GroupMigration::Go(changes) if changes.created => {
-                    write!(f, "{group} (new):\n{changes}")?
+                    write!(f, "{group} (new):\n{changes}")?;
                 }
                 GroupMigration::Go(changes) => write!(f, "{group}:\n{changes}")?,
             }

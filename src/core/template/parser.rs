@@ -116,7 +116,7 @@ fn parse_nodes(
             "end" if tokens.len() == 1 => return Ok((found, NodeListEnd::End, line)),
             "else" => return Ok((found, NodeListEnd::Else(line, tokens.split_off(1)), line)),
             "if" => {
-                found.push(parse_block(segments, line, ControlBlockKind::If, tokens.split_off(1))?)
+                found.push(parse_block(segments, line, ControlBlockKind::If, tokens.split_off(1))?);
             }
             "with" => found.push(parse_block(
                 segments,

@@ -97,7 +97,7 @@ impl TemplateRenderer<'_> {
                 }
             }
             (ControlBlockKind::Range, TemplateValue::List(_)) => {
-                self.render_nodes(otherwise, dot)?
+                self.render_nodes(otherwise, dot)?;
             }
             (ControlBlockKind::Range, other) => {
                 return Err(error_on_line(*line)(TemplateErrorKind::RangeNeedsList(

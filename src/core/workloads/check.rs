@@ -72,7 +72,7 @@ pub fn failures_before_update(
         match &finding.outcome {
             HealthCheckOutcome::Passed => {}
             HealthCheckOutcome::Failed(text) => {
-                failing.push((finding.name.as_str(), text.as_str()))
+                failing.push((finding.name.as_str(), text.as_str()));
             }
             HealthCheckOutcome::CannotRun(text) => unable.push(text.as_str()),
         }

@@ -80,7 +80,7 @@ async fn request_reboot(
         // If the fast reboot is in progress despite the error, logind reports that for the next
         // request.
         Some(Err(error)) => {
-            warn!("fast reboot failed, falling back to a full reboot: {}", chain(&error))
+            warn!("fast reboot failed, falling back to a full reboot: {}", chain(&error));
         }
         None => {}
     }

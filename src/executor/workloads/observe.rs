@@ -55,7 +55,7 @@ pub(crate) async fn observe_workloads(
                     match client.list_running().await {
                         Ok(all) => running.extend(all),
                         Err(error) => {
-                            drop(observed.unreachable_engines.insert(*engine, chain(&error)))
+                            drop(observed.unreachable_engines.insert(*engine, chain(&error)));
                         }
                     }
                 }

@@ -90,7 +90,7 @@ pub(crate) async fn start_containers(
                 }
             }
             Ok(Some((StartupStep::AwaitHealth(at), _))) => {
-                reached[at] = Some(DependencyCondition::Healthy)
+                reached[at] = Some(DependencyCondition::Healthy);
             }
             Ok(None) => return started,
             Err(_) => {

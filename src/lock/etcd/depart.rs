@@ -50,7 +50,7 @@ impl EtcdStore {
                 Ok(EditOutcome::Written) => return Ok(true),
                 Ok(EditOutcome::Unchanged | EditOutcome::Conflict) => backoff.pause().await,
                 Err(StoreError::Unreachable { .. }) if retries < MAX_UNKNOWN_OUTCOME_RETRIES => {
-                    retries += 1
+                    retries += 1;
                 }
                 Err(error) => return Err(error),
             }

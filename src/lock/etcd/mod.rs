@@ -395,7 +395,7 @@ impl EtcdStore {
                 Ok(EditOutcome::Written | EditOutcome::Unchanged) => return Ok(()),
                 Ok(EditOutcome::Conflict) => backoff.pause().await,
                 Err(StoreError::Unreachable { .. }) if retries < MAX_UNKNOWN_OUTCOME_RETRIES => {
-                    retries += 1
+                    retries += 1;
                 }
                 Err(error) => return Err(error),
             }

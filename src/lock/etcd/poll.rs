@@ -72,7 +72,7 @@ impl EtcdStore {
                 // The write may have been committed, so read the state again, a limited number of
                 // times.
                 Err(StoreError::Unreachable { .. }) if retries < MAX_UNKNOWN_OUTCOME_RETRIES => {
-                    retries += 1
+                    retries += 1;
                 }
                 Err(error) => return Err(error),
             }

@@ -114,7 +114,7 @@ fn find_local_member(
                 return;
             }
             Some(Ok(_)) => {
-                unknown = Some((url, format!("{url}: the member does not reveal its id")))
+                unknown = Some((url, format!("{url}: the member does not reveal its id")));
             }
             Some(Err(failure)) if !failure.is_endpoint_down() => {
                 unknown = Some((url, failure.message.clone()));

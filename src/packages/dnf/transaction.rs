@@ -166,10 +166,10 @@ fn missing_rollback_message(
     let is_covered = |p: &&PackageChange| {
         p.from.is_none() || changes.installs.iter().any(|other| other.name == p.name)
     };
-    let changed = |package: &&PackageChange| {
+    let is_updated = |package: &&PackageChange| {
         installed::versions(current, package).any(|version| version == package.to)
     };
-    let stuck = plan.packages.iter().filter(|package| !is_covered(package)).filter(changed);
+    let stuck = plan.packages.iter().filter(|package| !is_covered(package)).filter(is_updated);
     let names: Vec<String> = stuck.map(changeset::nevra).collect();
     (!names.is_empty()).then(|| format!("cannot roll back {}", names.join(", ")))
 }

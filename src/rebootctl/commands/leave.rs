@@ -82,7 +82,7 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
     if left.is_err() {
         match start_agent(&bus).await {
             Ok(()) => {
-                eprintln!("rebootctl: this machine has not left; {AGENT_UNIT} is running again")
+                eprintln!("rebootctl: this machine has not left; {AGENT_UNIT} is running again");
             }
             Err(why) => eprintln!(
                 "rebootctl: this machine has not left, and its agent is stopped ({why}): run `systemctl start {AGENT_UNIT}`"

@@ -88,7 +88,7 @@ impl RunSession<'_> {
             match doc.turn {
                 CommandTurn::Go => return Ok(()),
                 CommandTurn::Waiting | CommandTurn::Ending => {
-                    self.report_and_sleep(&doc.why.text).await
+                    self.report_and_sleep(&doc.why.text).await;
                 }
                 CommandTurn::Failed | CommandTurn::Over => return Err(command_error(doc.why.text)),
             }
@@ -122,7 +122,7 @@ impl RunSession<'_> {
                 CommandTurn::Over => break,
                 CommandTurn::Failed => return Err(command_error(doc.why.text)),
                 CommandTurn::Waiting | CommandTurn::Go | CommandTurn::Ending => {
-                    self.report_and_sleep(&doc.why.text).await
+                    self.report_and_sleep(&doc.why.text).await;
                 }
             }
             doc = self.query_turn(false).await?;

@@ -332,7 +332,7 @@ impl World {
                     Action::Resume(_) => (group.halted, group.halt_is_timed) = (false, false),
                     _ => {
                         (group.halted, group.halt_is_timed, group.timed_halt_active) =
-                            (true, timed, timed)
+                            (true, timed, timed);
                     }
                 }
             }

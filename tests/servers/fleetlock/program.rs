@@ -169,7 +169,7 @@ fn simulate_version_0_1_crash(file: &Path) -> Vec<u8> {
 fn start_unless_corrupt(config: &Path) -> Option<RunningHub> {
     try_start_hub(config)
         .inspect_err(|log| {
-            assert!(log.contains("it is damaged. Restore it from a backup"), "{log}")
+            assert!(log.contains("it is damaged. Restore it from a backup"), "{log}");
         })
         .ok()
 }

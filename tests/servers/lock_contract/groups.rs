@@ -210,8 +210,8 @@ pub async fn the_overdue_mark_is_set_once_and_only_on_the_matching_holder(bench:
     let marker = bench.write_marker().await;
     lock.apply_admin_op(&overdue("of another run")).await.unwrap();
     assert_eq!(bench.write_marker().await, marker);
-    let marked = lock.apply_admin_op(&overdue("nonce-a")).await.unwrap();
-    assert!(marked.slots.holders[0].overdue);
+    let view = lock.apply_admin_op(&overdue("nonce-a")).await.unwrap();
+    assert!(view.slots.holders[0].overdue);
     let marker = bench.write_marker().await;
     lock.apply_admin_op(&overdue("nonce-a")).await.unwrap();
     assert_eq!(bench.write_marker().await, marker);

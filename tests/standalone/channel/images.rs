@@ -88,10 +88,10 @@ impl ImageFixture {
         )
         .await;
         drop(sender);
-        let received = receive_task.await.unwrap().map_err(|error| error_chain(&error));
+        let outcome = receive_task.await.unwrap().map_err(|error| error_chain(&error));
         match sent {
             Err(error @ chunks::ChunkDownloadError::Fetch(_)) => Err(error.to_string()),
-            sent => received.map(|()| sent.unwrap()),
+            sent => outcome.map(|()| sent.unwrap()),
         }
     }
 }

@@ -178,7 +178,7 @@ async fn lost_completion_event_is_resent_with_the_next_check() {
     fixture.allowed_versions("1.0.0").await;
     fixture.report_progress(&[UpdateProgress::DownloadStarted]).await;
     fixture.omaha.with_state(|fleet| {
-        fleet.response_override = Some(("503 Later", "X: y".to_owned(), vec![]))
+        fleet.response_override = Some(("503 Later", "X: y".to_owned(), vec![]));
     });
     let current = Some(version("1.1.0"));
     let message = fixture
@@ -276,7 +276,7 @@ async fn offer_that_the_node_does_not_take_is_reported_as_failed() {
     // If the server waits for an update that the node has no record of, the node reports that
     // update as failed.
     fixture.omaha.with_state(|fleet| {
-        fleet.nodes.get_mut(NODE_ID).unwrap().status = UpdateStatus::Downloading
+        fleet.nodes.get_mut(NODE_ID).unwrap().status = UpdateStatus::Downloading;
     });
     fs::remove_file(fixture.dir.path().join(NODE_ID).join("omaha.json")).unwrap();
     let (versions, why) = fixture.allowed_versions("1.0.0").await;

@@ -66,7 +66,7 @@ fn with_member(
 
 fn with_unresponsive_member(cluster: EtcdCluster, id: usize) -> EtcdCluster {
     with_member(cluster, id, |member| {
-        member.status = Err(MemberStatusError::no_response("connection refused"))
+        member.status = Err(MemberStatusError::no_response("connection refused"));
     })
 }
 
@@ -160,7 +160,7 @@ fn each_etcd_problem_has_a_finding() {
     let unnamed = |member: &mut EtcdMember| member.name = String::new();
     let learner = |member: &mut EtcdMember| member.learner = true;
     let lost = |member: &mut EtcdMember| {
-        member.location = MemberLocation::Unknown("no such host".to_owned())
+        member.location = MemberLocation::Unknown("no such host".to_owned());
     };
     let mut lost_place =
         with_member(healthy_cluster(3), 1, |m| m.location = MemberLocation::Remote);
@@ -334,7 +334,7 @@ fn no_destructive_command_is_suggested_while_a_quorum_may_exist() {
     let refusing = |mut c: EtcdCluster, ids: &[usize]| {
         for id in ids {
             c = with_member(c, *id, |m| {
-                m.status = Err(MemberStatusError::inconclusive("our certificate is refused"))
+                m.status = Err(MemberStatusError::inconclusive("our certificate is refused"));
             });
         }
         c
@@ -380,7 +380,7 @@ fn remote_diagnosis_has_no_findings_about_the_local_machine() {
         DoctorFacts { machine: None, ..facts_with_cluster(Ok(healthy_cluster(3))) };
     assert_eq!(finding_codes(&diagnose(&from_elsewhere)), ["etcd-well", "lock-well"]);
     let lost = with_member(healthy_cluster(3), 1, |m| {
-        m.location = MemberLocation::Unknown("no such host".to_owned())
+        m.location = MemberLocation::Unknown("no such host".to_owned());
     });
     let from_elsewhere = DoctorFacts { machine: None, ..facts_with_cluster(Ok(lost)) };
     assert_eq!(finding_codes(&diagnose(&from_elsewhere)), ["etcd-well", "lock-well"]);

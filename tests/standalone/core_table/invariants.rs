@@ -138,7 +138,7 @@ fn without_counters(step: &Step) -> (State, Vec<&'static str>) {
     }
     match &mut state.phase {
         Phase::Applying { attempts: orders, .. } | Phase::Undoing { attempts: orders, .. } => {
-            *orders = 0
+            *orders = 0;
         }
         Phase::Rebooting { requests, .. } => *requests = 0,
         _ => {}
@@ -176,7 +176,7 @@ fn restart_completes_a_reboot_only_with_a_new_boot_id() {
                 assert!(
                     name.contains("fifth") || name.contains("five"),
                     "{name}: must fail only after five reboot requests"
-                )
+                );
             }
             (_, phase) => panic!("{name}: {}", phase.name()),
         }

@@ -29,7 +29,7 @@ impl StateMachine<'_> {
     pub(super) fn handle_phase_outcome(&mut self, outcome: EffectOutcome) {
         match self.state.phase.clone() {
             Phase::Steady | Phase::Running { .. } => {
-                self.ignore_event("no effect is running in this phase")
+                self.ignore_event("no effect is running in this phase");
             }
             Phase::Probing { job } => self.handle_probe_outcome(job, outcome),
             Phase::Queued { job } => self.handle_acquire_outcome(job, outcome),
@@ -38,11 +38,11 @@ impl StateMachine<'_> {
             Phase::Draining { job } => self.handle_drain_outcome(job, outcome),
             Phase::Recording { job } => self.handle_record_outcome(job, outcome),
             Phase::Applying { job, attempts: orders } => {
-                self.handle_apply_outcome(job, orders, outcome)
+                self.handle_apply_outcome(job, orders, outcome);
             }
             Phase::Deciding { job } => self.handle_reboot_evidence(job, outcome),
             Phase::Rebooting { job, requests, .. } => {
-                self.handle_reboot_outcome(job, requests, outcome)
+                self.handle_reboot_outcome(job, requests, outcome);
             }
             Phase::Restoring { job } => self.handle_restore_outcome(job, outcome),
             Phase::Verifying { job, healthy_since, .. } => {
@@ -52,10 +52,10 @@ impl StateMachine<'_> {
             Phase::Returning { job, ended } => self.handle_undrain_outcome(job, ended, outcome),
             Phase::Releasing { job, ended } => self.handle_release_outcome(&job, ended, outcome),
             Phase::Undoing { job, attempts: orders, .. } => {
-                self.handle_rollback_outcome(job, orders, outcome)
+                self.handle_rollback_outcome(job, orders, outcome);
             }
             Phase::Failed { job, cause, .. } => {
-                self.handle_outcome_while_failed(job, cause, outcome)
+                self.handle_outcome_while_failed(job, cause, outcome);
             }
         }
     }
@@ -139,11 +139,11 @@ impl StateMachine<'_> {
             // A recovery cycle keeps the workload record from before the failure: a new record
             // would omit the workloads that are down.
             EffectOutcome::Drained if job.recovers_from.is_some() => {
-                self.handle_record_outcome(job, EffectOutcome::Recorded)
+                self.handle_record_outcome(job, EffectOutcome::Recorded);
             }
             EffectOutcome::Drained => self.enter_phase(Phase::Recording { job }),
             EffectOutcome::HookFailed(why) => {
-                self.abort_cycle(job, Verdict::new(VerdictCode::HookFailed, why))
+                self.abort_cycle(job, Verdict::new(VerdictCode::HookFailed, why));
             }
             other => self.retry_or_abort(job, VerdictCode::DrainFailed, other),
         }
@@ -152,12 +152,12 @@ impl StateMachine<'_> {
     fn handle_record_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
             EffectOutcome::Recorded if job.caller().is_some() => {
-                self.enter_phase(Phase::Running { job })
+                self.enter_phase(Phase::Running { job });
             }
             EffectOutcome::Recorded if job.is_rollback() => self.begin_rollback(job),
             EffectOutcome::Recorded if job.at_boot => self.reboot_to_apply(job),
             EffectOutcome::Recorded if job.plan.is_some() => {
-                self.enter_phase(Phase::Applying { job, attempts: 0 })
+                self.enter_phase(Phase::Applying { job, attempts: 0 });
             }
             EffectOutcome::Recorded => self.enter_phase(Phase::Deciding { job }),
             other => self.retry_or_abort(job, VerdictCode::RecordFailed, other),
@@ -262,7 +262,7 @@ impl StateMachine<'_> {
                 self.handle_refused_boot_install(job, reason);
             }
             EffectOutcome::ApplyRefused(reason) if attempts <= 1 => {
-                self.abort_and_restage(job, reason)
+                self.abort_and_restage(job, reason);
             }
             EffectOutcome::PackagesFailed(reason)
                 if self.can_roll_back(&job, FailureCause::Apply) =>
@@ -272,7 +272,7 @@ impl StateMachine<'_> {
             EffectOutcome::ApplyRefused(reason)
             | EffectOutcome::ApplyFailed(reason)
             | EffectOutcome::PackagesFailed(reason) => {
-                self.fail_cycle(job, FailureCause::Apply, reason)
+                self.fail_cycle(job, FailureCause::Apply, reason);
             }
             EffectOutcome::Failed(error) if attempts >= MAX_APPLY_ATTEMPTS => {
                 self.fail_cycle(job, FailureCause::Apply, error);
@@ -334,10 +334,10 @@ impl StateMachine<'_> {
             EffectOutcome::RollbackFailed(why) => self.fail_rollback(&why),
             EffectOutcome::StillStarting(awaited) => self.postpone_for_startup(awaited),
             EffectOutcome::Verified(report) if self.is_waiting_for_startup() => {
-                self.continue_startup_wait(report.awaited)
+                self.continue_startup_wait(report.awaited);
             }
             EffectOutcome::Failed(error) if attempts >= MAX_ROLLBACK_ATTEMPTS => {
-                self.fail_rollback(&error)
+                self.fail_rollback(&error);
             }
             EffectOutcome::Failed(error) => self.retry_effect(error),
             other if attempts >= MAX_ROLLBACK_ATTEMPTS => {
@@ -479,7 +479,7 @@ impl StateMachine<'_> {
     fn retry_or_abort(&mut self, job: Job, code: VerdictCode, outcome: EffectOutcome) {
         match outcome {
             EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
-                self.retry_effect(error)
+                self.retry_effect(error);
             }
             EffectOutcome::Failed(error) => self.abort_cycle(job, Verdict::new(code, error)),
             other => self.handle_unexpected_outcome(&other),

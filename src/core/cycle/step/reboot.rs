@@ -62,11 +62,11 @@ impl StateMachine<'_> {
     ) {
         match outcome {
             EffectOutcome::RebootAccepted => {
-                self.reschedule_effect(self.policy.reboot_timeout, String::new())
+                self.reschedule_effect(self.policy.reboot_timeout, String::new());
             }
             EffectOutcome::StillStarting(awaited) => self.postpone_for_startup(awaited),
             EffectOutcome::Verified(report) if self.is_waiting_for_startup() => {
-                self.continue_startup_wait(report.awaited)
+                self.continue_startup_wait(report.awaited);
             }
             // The only reboot request was refused, so no reboot can follow from it. The reboot
             // reasons or the administrator's request stay in the state, and trigger another cycle.

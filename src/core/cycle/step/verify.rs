@@ -18,7 +18,7 @@ impl StateMachine<'_> {
     pub(super) fn handle_restore_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
             EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
-                self.retry_effect(error)
+                self.retry_effect(error);
             }
             // Continue even if restoring failed: verification reports any workload that is still
             // down.
@@ -69,7 +69,7 @@ impl StateMachine<'_> {
     pub(super) fn handle_confirm_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
             EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
-                self.retry_effect(error)
+                self.retry_effect(error);
             }
             // The next boot would silently abandon an unconfirmed image, so fail the cycle.
             EffectOutcome::Failed(error) if job.is_image_trial() => {

@@ -38,7 +38,7 @@ fn with_member(mut cluster: EtcdCluster, id: u64, change: impl Fn(&mut EtcdMembe
 
 fn with_unresponsive(cluster: EtcdCluster, id: u64) -> EtcdCluster {
     with_member(cluster, id, |member| {
-        member.status = Err(MemberStatusError::no_response("connection refused"))
+        member.status = Err(MemberStatusError::no_response("connection refused"));
     })
 }
 
@@ -105,7 +105,7 @@ fn learners_neither_count_for_quorum_nor_block_reboots() {
 #[test]
 fn member_with_unknown_location_is_not_assumed_remote() {
     let lost = with_member(cluster(3, 0), 3, |m| {
-        m.location = MemberLocation::Unknown("unknown host".to_owned())
+        m.location = MemberLocation::Unknown("unknown host".to_owned());
     });
     assert_eq!(
         lost.quorum_risk(),
@@ -216,7 +216,7 @@ fn quorum_is_lost_only_if_survivors_see_no_leader_and_the_rest_do_not_respond() 
     let led = with_unresponsive(with_unresponsive(cluster(3, 0), 2), 3);
     assert!(!led.has_lost_quorum(), "the responding member sees a leader");
     let refused = with_member(lost.clone(), 3, |m| {
-        m.status = Err(MemberStatusError::inconclusive("no certificate"))
+        m.status = Err(MemberStatusError::inconclusive("no certificate"));
     });
     assert!(!refused.has_lost_quorum(), "a member that rejects our request is still running");
     let confirmed = EtcdCluster { quorum_confirmed: true, ..lost };

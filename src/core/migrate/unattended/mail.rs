@@ -29,23 +29,23 @@ pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTransl
     translation.add_setting("notify.mail_to", toml_array(&to), MAIL);
     match options.get_str(SENDER) {
         Some(from) if is_address(from) => {
-            translation.add_setting("notify.mail_from", toml_string(from), SENDER)
+            translation.add_setting("notify.mail_from", toml_string(from), SENDER);
         }
         Some(from) => translation.unmigrated.push(unsupported(SENDER, from, "notify.mail_from")),
         None => {}
     }
     match options.get_str(MAIL_REPORT) {
         Some("always") => {
-            translation.add_setting("notify.digest_always", "true".to_owned(), MAIL_REPORT)
+            translation.add_setting("notify.digest_always", "true".to_owned(), MAIL_REPORT);
         }
         Some("on-change") => {
-            translation.add_setting("notify.digest", toml_string("daily"), MAIL_REPORT)
+            translation.add_setting("notify.digest", toml_string("daily"), MAIL_REPORT);
         }
         Some("only-on-error") => {
-            translation.add_setting("notify.digest", toml_string("off"), MAIL_REPORT)
+            translation.add_setting("notify.digest", toml_string("off"), MAIL_REPORT);
         }
         Some(other) => {
-            translation.unmigrated.push(unsupported(MAIL_REPORT, other, "notify.digest"))
+            translation.unmigrated.push(unsupported(MAIL_REPORT, other, "notify.digest"));
         }
         None if options.get_bool(ONLY_ON_ERROR, false) => {
             translation.add_setting("notify.digest", toml_string("off"), ONLY_ON_ERROR);

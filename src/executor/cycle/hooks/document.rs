@@ -66,7 +66,7 @@ impl HookInput {
                     tracing::warn!(
                         "cannot load the plan, so hooks receive no package list: {}",
                         chain(error)
-                    )
+                    );
                 })
                 .ok()
         });

@@ -71,7 +71,7 @@ pub async fn run_hooks(
                     .with_post_boot_done()
                     .write(&context.hooks_file)?,
                 HooksReport::Refused { reason } => {
-                    *last_failure = Some((Instant::now(), reason.clone()))
+                    *last_failure = Some((Instant::now(), reason.clone()));
                 }
             }
             Ok(report)

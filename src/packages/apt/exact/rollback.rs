@@ -162,7 +162,7 @@ impl FileRollback {
             match targets.decide(path, now) {
                 PathDecision::Leave => {}
                 PathDecision::Restore(target) => {
-                    files.extend(FileChange::between(root, path, now, target))
+                    files.extend(FileChange::between(root, path, now, target));
                 }
                 PathDecision::Merge(format) => {
                     shared.push(SharedFile { path: path.clone(), format, now: now.cloned() });

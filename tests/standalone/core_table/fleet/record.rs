@@ -110,7 +110,7 @@ fn only_conditions_that_need_an_admin_count_as_trouble() {
     add_machine(fleet, "source", |r| r.source_broken_since = long_ago);
     add_machine(fleet, "outage", |r| r.source_broken_since = Some(wall(NOON - 60)));
     add_machine(fleet, "held", |r| {
-        r.other_verdicts.push(Verdict::new(VerdictCode::SecurityWaits, "openssl is held"))
+        r.other_verdicts.push(Verdict::new(VerdictCode::SecurityWaits, "openssl is held"));
     });
     add_machine(fleet, "full", |r| r.verdict = "no-room".into());
     for name in ["silent", "rebooting"] {
