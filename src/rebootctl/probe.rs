@@ -142,7 +142,7 @@ mod tests {
         let url = format!("http://{address}/");
         assert_eq!(
             probe_http(&url, None, &(200..=299), short).await,
-            Err(ProbeError::Failed("no answer in time".into()))
+            Err(ProbeError::Failed("the request timed out".into()))
         );
         assert_eq!(probe_tcp(&address, PROBE_TIMEOUT).await, Ok(()));
         drop(listener);

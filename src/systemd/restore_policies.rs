@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(
             wrong.warnings,
             [
-                "container db (docker): lockkeeper.health-timeout=90 has no unit after 90: it counts as not set",
+                "container db (docker): lockkeeper.health-timeout=90 has no unit after 90: the setting is ignored",
                 "container db (docker): unknown label lockkeeper.restor",
             ]
         );

@@ -355,7 +355,7 @@ mod tests {
         system.write("sys/class/block/sda2/dev", b"8:2\n");
         assert!(why().ends_with("is in /boot"));
         system.write("run/udev/data/b8:2", b"E:ID_FS_UUID=ab-cd\n");
-        assert!(why().contains("cannot be looked at"));
+        assert!(why().contains("cannot inspect"));
         for file in ["boot/vmlinuz-6.1", "boot/initrd.img-6.1"] {
             system.write(file, b"");
         }

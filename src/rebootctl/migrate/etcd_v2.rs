@@ -135,6 +135,6 @@ mod tests {
         let error = read_prefix(&EtcdAccess::insecure(&[url], Duration::from_secs(60)), "a")
             .await
             .unwrap_err();
-        assert!(error.to_string().contains("too long"), "{error}");
+        assert!(error.to_string().contains("too large"), "{error}");
     }
 }

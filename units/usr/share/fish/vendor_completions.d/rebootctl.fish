@@ -26,63 +26,63 @@ end
 
 complete -c rebootctl -n "__fish_rebootctl_needs_command" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_needs_command" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "status" -d 'Show who holds the lock, and what this machine is doing'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "explain" -d 'Say why this machine is, or is not, being updated or rebooted'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "healthy" -d 'Say whether this machine passed its health checks after the last update or reboot. If not, name what fails and exit with 1'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "check" -d 'Look for updates now, and stage what is found'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "stage" -d 'Look for updates now, and stage what is found'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "plan" -d 'Show what the last check has staged, what it kept back, and why'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "stale" -d 'List services that use deleted or replaced files, and what will be done about each. Needs no agent; only root sees all processes'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "status" -d 'Show which machines hold the reboot lock, and what this machine is doing'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "explain" -d 'Explain why this machine is, or is not, being updated or rebooted'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "healthy" -d 'Report whether this machine passed its health checks after the last update or reboot. If not, name the failures and exit with 1'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "check" -d 'Check for updates now, and stage them: download and verify them without installing'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "stage" -d 'Check for updates now, and stage them: download and verify them without installing'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "plan" -d 'Show the staged update, and which packages are kept back and why'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "stale" -d 'List services that use deleted or replaced files, and whether each needs a restart or a reboot. Works without the agent; only root sees all processes'
 complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "workloads" -d 'Show what a reboot would do to each service and container: it comes back by itself, lockkeeper starts it, or it is lost. Exits with 1 if something would block an update'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "hooks" -d 'List the hooks for each point of an update. Exits with 1 if one cannot be run'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "hooks" -d 'List the hooks that run at each point of an update. Exits with 1 if a hook cannot be run'
 complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "watch" -d 'Show the progress of staging and installing, until interrupted'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "apply" -d 'Install the staged update without waiting for a maintenance window, and reboot only if needed. Still takes a slot, drains the machine and checks its health'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "rollback" -d 'Roll back the last successful update: show what would change, then take a slot, drain, install the earlier packages, reboot if needed, and check health'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "reboot" -d 'Reboot this machine in its turn: take a slot, apply what is staged, reboot, verify'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "rehearse" -d 'Reboot this machine in its turn and install nothing, to see what survives a reboot: `explain` says afterwards what did not come back'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "run" -d 'Run a command in this machine\'s turn: take a slot, drain, run it, check health, give the slot back'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "accept" -d 'Accept this machine\'s state after a failed update or reboot: ignore what is missing or failing, give the slot back, and resume the group if this machine halted it'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "cancel" -d 'Cancel a requested reboot or rollback that has not begun'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "allow" -d 'Try a failed or rolled-back release, plan, package or container image again, or confirm that an upgrade to a new distribution release is complete. Then check for updates'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "send-need-reboot" -d 'Act as if an update needed a reboot: run the whole cycle, in this machine\'s turn and window'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "lock" -d 'Take a slot of the reboot lock by hand, for this node or another'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "unlock" -d 'Free a machine\'s slots, in all groups or in one. A running installation goes on, but the machine will not reboot. Check with `status` first that it is back, or gone for good'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "set-max" -d 'Change how many nodes may be down at once'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "halt" -d 'Halt this machine\'s groups, or one: no machine gets a slot until `resume`. Fails if the halt would not reach the fleet'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "resume" -d 'Lift a halt of this machine\'s groups, or of one, and print which halts remain. An admin\'s halt is lifted first; the halt of a failed update only if there is no other'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "queue" -d 'List the machines that wait for a slot, in order'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "history" -d 'Show who locked, unlocked or halted what, and why'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "nodes" -d 'All nodes of the fleet and what each does'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "forecast" -d 'Forecast which machines will be out of service when'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "metrics" -d 'Print this machine\'s metrics for Prometheus'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "notify" -d 'Test the configured webhook, mail and ping. Exits with 1 if one of them fails'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "leave" -d 'Remove this machine from its fleet: stop the agent, give back its slot and its place in the queue, and delete its record. Starting the agent joins again. Exits with 1, and keeps the slot, if an update is half done'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "doctor" -d 'Find problems with this machine, the lock and etcd, and say how to fix them. Exits with 6 if something needs attention'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "migrate" -d 'Import another program\'s settings, or the limit and holders of its lock groups. A group that cannot be imported whole is left unchanged. Safe to run again'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "balancer" -d 'Keep a load balancer\'s configuration in step with the machines in service, using confd\'s templates. Runs until stopped'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "slots" -d 'Manage image slots: whole systems that are booted once, and rolled back unless confirmed. Needs root'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "apply" -d 'Install the staged update without waiting for a maintenance window, and reboot only if needed. Still takes a lock slot, drains the machine and checks its health'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "rollback" -d 'Roll back the last successful update: show what would change, then take a lock slot, drain, install the previous packages, reboot if needed, and check health'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "reboot" -d 'Request a coordinated reboot: take a lock slot, install the staged update, reboot, and check health'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "rehearse" -d 'Request a coordinated reboot that installs nothing, to test what survives a reboot. Afterwards, `explain` lists the workloads that did not come back'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "run" -d 'Run a command under the reboot lock: take a slot, drain the machine, run the command, check health, and release the slot'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "accept" -d 'Accept this machine\'s state after a failed update or reboot: ignore missing workloads and failing checks, release the slot, and resume the group if this machine halted it'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "cancel" -d 'Cancel a requested reboot or rollback that has not started'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "allow" -d 'Allow a failed or rolled-back release, plan, package or container image to be tried again, or confirm that an upgrade to a new distribution release is complete. Then check for updates'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "send-need-reboot" -d 'Act as if an update needed a reboot: run the full update cycle, once this machine has a maintenance window and a lock slot'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "lock" -d 'Take a slot of the reboot lock manually, for this node or another'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "unlock" -d 'Release a machine\'s lock slots, in all groups or in one. A running installation continues, but the machine will not reboot. First check with `status` that the machine is back, or permanently gone'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "set-max" -d 'Set how many nodes of a group may be down at once'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "halt" -d 'Halt updates and reboots in this machine\'s groups, or in one group: no machine gets a slot until `resume`. Fails if the halt would not reach the rest of the fleet'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "resume" -d 'Lift a halt of this machine\'s groups, or of one group, and print the halts that remain. An administrator\'s halt is lifted first; a halt caused by a failed update is lifted only if there is no other'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "queue" -d 'List the machines that are waiting for a lock slot, in queue order'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "history" -d 'Show a group\'s history of locks, unlocks and halts, with who made each change and why'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "nodes" -d 'List the nodes of the fleet and what each is doing'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "forecast" -d 'Forecast which machines will be out of service, and when'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "metrics" -d 'Print this machine\'s metrics in the Prometheus text format'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "notify" -d 'Test the configured notifications: webhook, mail and ping. Exits with 1 if one of them fails'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "leave" -d 'Remove this machine from its fleet: stop the agent, release its slot and its place in the queue, and delete its node record. The machine rejoins when the agent starts again. Exits with 1, and keeps the slot, if an update is unfinished'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "doctor" -d 'Diagnose problems with this machine, the lock and etcd, and suggest fixes. Exits with 6 if something needs attention'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "migrate" -d 'Import another program\'s settings, or the slot limits and holders of its lock groups. A group that cannot be imported completely is left unchanged. Safe to run again'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "balancer" -d 'Keep a load balancer\'s configuration in sync with the machines in service, using confd templates. Runs until stopped'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "slots" -d 'Manage image slots: complete system images that are booted once, and rolled back unless confirmed. Needs root'
 complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "channel" -d 'Create, publish and inspect release channels'
-complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "windows" -d 'Show whether a maintenance window is open, and when the next ones are'
+complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "windows" -d 'Show whether a maintenance window is open, and when the next ones open'
 complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "config" -d 'Check or show the configuration'
 complete -c rebootctl -n "__fish_rebootctl_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l format -d 'Print in another program\'s format' -r -f -a "locksmith\t'As `locksmithctl status` prints it, byte for byte'"
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l format -d 'Print in another program\'s format' -r -f -a "locksmith\t'Exactly the output of `locksmithctl status`'"
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l json -d 'Print JSON'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l brief -d 'Print the login message: at most two lines about a running or failed update, a halt or a pending reboot. Usually empty'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -l brief -d 'Print the login message: at most two lines about a running or failed update, a halt or a pending reboot. Usually prints nothing'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand status" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand explain" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand explain" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand explain" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand healthy" -l wait -d 'Wait up to this long for the result ("10m")' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand healthy" -l this-boot -d 'Do not wait for a reboot that was asked for and has not begun'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand healthy" -l this-boot -d 'Do not wait for a reboot that has been requested but has not started'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand healthy" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand healthy" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand check" -l json -d 'Print JSON'
@@ -91,18 +91,18 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand check" -s V -l versi
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand stage" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand stage" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand stage" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand plan" -l changelog -d 'Show the changelogs of the staged packages, or of one' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand plan" -l changelog -d 'Show the changelogs of all staged packages, or only that of PACKAGE' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand plan" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand plan" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand plan" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand stale" -l json -d 'Print JSON'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand stale" -l names -d 'Print only the units\' names, one per line, without asking systemd'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand stale" -l names -d 'Print only the unit names, one per line, without querying systemd'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand stale" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand stale" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand workloads" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand workloads" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand workloads" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand hooks" -l config-root -d 'Root of the configuration tree' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand hooks" -l config-root -d 'Root directory under which the configuration is read' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand hooks" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand hooks" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand hooks" -s V -l version -d 'Print version'
@@ -112,22 +112,22 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand apply" -s h -l help 
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand apply" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -l dry-run -d 'Only show what would change'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -s y -l yes -d 'Do not ask for confirmation. Required without a terminal, and with --json'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -l now -d 'Do not wait for a maintenance window. Still waits for a slot'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -l now -d 'Do not wait for a maintenance window. Still waits for a lock slot'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -l now -d 'Do not wait for a maintenance window. Still waits for a slot'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -l now -d 'Do not wait for a maintenance window. Still waits for a lock slot'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand rehearse" -l now -d 'Do not wait for a maintenance window. Still waits for a slot'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand rehearse" -l now -d 'Do not wait for a maintenance window. Still waits for a lock slot'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rehearse" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rehearse" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand run" -l reason -d 'What other machines are told (default: the program\'s name)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand run" -l timeout -d 'Give up if the command cannot begin within this time ("30m")' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand run" -l reason -d 'Reason for holding the slot, visible to the whole fleet (default: the program\'s name)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand run" -l timeout -d 'Give up if the command cannot start within this time ("30m")' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand run" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand run" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand accept" -l reason -d 'Why; `explain` shows it afterwards' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand accept" -l allow -d 'Let the update that failed be tried here again'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand accept" -l reason -d 'Reason for accepting; `explain` shows it afterwards' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand accept" -l allow -d 'Also allow the failed update to be tried again on this machine'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand accept" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand accept" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand accept" -s V -l version -d 'Print version'
@@ -138,108 +138,108 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand allow" -s h -l help 
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand allow" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand send-need-reboot" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand send-need-reboot" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l reason -d 'Why; shown to everyone who waits' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l expected -d 'How long the slot should be needed ("2h"): it is marked as overdue after that' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l reason -d 'Reason for taking the slot; shown on machines that wait for it' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l expected -d 'Expected time to hold the slot ("2h"); after that, the slot is marked as overdue' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand lock" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l reason -d 'Why, for the history' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l reason -d 'Reason to record in the lock\'s history' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand unlock" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand set-max" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l reason -d 'Why; shown to everyone' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l for -d 'End the halt by itself after this time ("2d"), by the lock store\'s clock' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l reason -d 'Reason for the halt; shown on every machine of the group' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l for -d 'Lift the halt automatically after this time ("2d"), measured by the lock store\'s clock' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l reason -d 'Why, for the history' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l reason -d 'Reason to record in the lock\'s history' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand queue" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand history" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l verdict -d 'Only machines with this verdict: a code from `explain`, "not-heard", or "unknown" for old agents' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l verdict -d 'List only machines with this verdict: a code from `explain`, "not-heard" for machines that are not reporting, or "unknown" for old agents' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l sort -d 'Sort by name, verdict, group, staged (most first), checked (oldest first) or waiting (longest first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -s l -l long -d 'Show groups, verdict, staged and kept-back packages, pending reboot and last check'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l watch -d 'Print the list again whenever it changes, until interrupted; with --json, one line each time'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l watch -d 'Print the list again whenever it changes, until interrupted; with --json, print one line per change'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand nodes" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l until -d 'How far to look ahead: a duration ("3d") or a time ("2027-01-08 18:00")' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l until -d 'End of the forecast: a duration ("3d") or a time ("2027-01-08 18:00")' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand forecast" -s V -l version -d 'Print version'
@@ -250,90 +250,90 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand notify" -s h -l help
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand notify" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand leave" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand leave" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l config-root -d 'Root of the configuration tree, and of the system that is looked at' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l apt-config -d 'What apt reads before anything else' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l endpoint -d 'Go straight to etcd here instead of asking the agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l group -d 'Lock group (default: this node\'s, or "default" with --endpoint; where only one can be meant, this node\'s first)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l prefix -d 'Key prefix, with --endpoint' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l password-file -d 'File with the user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l config-root -d 'Root directory of the configuration and of the system to inspect' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l apt-config -d 'Configuration file that apt reads first (`APT_CONFIG`)' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l endpoint -d 'Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or https://HOST:PORT with --cacert' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l group -d 'Lock group (default: this node\'s groups, or "default" with --endpoint; commands that act on a single group use this node\'s first)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l prefix -d 'Prefix of lockkeeper\'s keys in etcd; needs --endpoint' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and not __fish_seen_subcommand_from locksmith airlock unattended-upgrades help" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and not __fish_seen_subcommand_from locksmith airlock unattended-upgrades help" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and not __fish_seen_subcommand_from locksmith airlock unattended-upgrades help" -f -a "locksmith" -d 'From locksmith (Flatcar\'s reboot manager): etcd\'s v2 API. Stop every locksmithd first'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and not __fish_seen_subcommand_from locksmith airlock unattended-upgrades help" -f -a "airlock" -d 'From airlock: etcd\'s v3 API. Stop airlock first'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and not __fish_seen_subcommand_from locksmith airlock unattended-upgrades help" -f -a "unattended-upgrades" -d 'From unattended-upgrades: writes what its configuration means as a file in /etc/lockkeeper/conf.d, and lists what has no equivalent'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and not __fish_seen_subcommand_from locksmith airlock unattended-upgrades help" -f -a "locksmith" -d 'Import the lock of locksmith (Flatcar\'s reboot manager) through etcd\'s v2 API. Stop every locksmithd first'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and not __fish_seen_subcommand_from locksmith airlock unattended-upgrades help" -f -a "airlock" -d 'Import the lock of airlock through etcd\'s v3 API. Stop airlock first'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and not __fish_seen_subcommand_from locksmith airlock unattended-upgrades help" -f -a "unattended-upgrades" -d 'Translate the configuration of unattended-upgrades into a file in /etc/lockkeeper/conf.d, and list the options that have no equivalent'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and not __fish_seen_subcommand_from locksmith airlock unattended-upgrades help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l endpoint -d 'The etcd of the other program (repeatable). It is only read' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l group -d 'Only this group (the one without a name is "default")' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l password-file -d 'File with the user\'s password' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l config-root -d 'Root of the configuration tree' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l endpoint -d 'Endpoint of the other program\'s etcd (repeatable). Its keys are only read' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l group -d 'Import only this group (the unnamed group is called "default")' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l password-file -d 'File that contains the etcd user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l config-root -d 'Root directory under which the configuration is read' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l dry-run -d 'Show what would be done, and change nothing'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from locksmith" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l endpoint -d 'The etcd of the other program (repeatable). It is only read' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l group -d 'Only this group (the one without a name is "default")' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l password-file -d 'File with the user\'s password' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l config-root -d 'Root of the configuration tree' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l endpoint -d 'Endpoint of the other program\'s etcd (repeatable). Its keys are only read' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l group -d 'Import only this group (the unnamed group is called "default")' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l password-file -d 'File that contains the etcd user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l config-root -d 'Root directory under which the configuration is read' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l dry-run -d 'Show what would be done, and change nothing'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from airlock" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -l config-root -d 'Root of the configuration tree' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -l apt-config -d 'What apt reads before anything else' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -l config-root -d 'Root directory under which the configuration is read and written' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -l apt-config -d 'Configuration file that apt reads first (`APT_CONFIG`)' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -l dry-run -d 'Show what would be done, and change nothing'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -l switch-over -d 'Also disable unattended-upgrades, with a file in apt.conf.d that you can remove again'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -l switch-over -d 'Also disable unattended-upgrades, with a file in apt.conf.d; remove that file to enable it again'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from unattended-upgrades" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from help" -f -a "locksmith" -d 'From locksmith (Flatcar\'s reboot manager): etcd\'s v2 API. Stop every locksmithd first'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from help" -f -a "airlock" -d 'From airlock: etcd\'s v3 API. Stop airlock first'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from help" -f -a "unattended-upgrades" -d 'From unattended-upgrades: writes what its configuration means as a file in /etc/lockkeeper/conf.d, and lists what has no equivalent'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from help" -f -a "locksmith" -d 'Import the lock of locksmith (Flatcar\'s reboot manager) through etcd\'s v2 API. Stop every locksmithd first'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from help" -f -a "airlock" -d 'Import the lock of airlock through etcd\'s v3 API. Stop airlock first'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from help" -f -a "unattended-upgrades" -d 'Translate the configuration of unattended-upgrades into a file in /etc/lockkeeper/conf.d, and list the options that have no equivalent'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand migrate; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l confdir -d 'Folder with conf.d/*.toml and templates/' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l prefix -d 'Key prefix, instead of what each resource says' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l endpoint -d 'The etcd to read (repeatable; default: the one in this machine\'s configuration)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l cacert -d 'Certificate of the CA that signed etcd\'s, for https endpoints' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l cert -d 'Client certificate, if etcd wants one' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l key -d 'Its private key' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l user -d 'User of etcd' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l password-file -d 'File with the user\'s password' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l config-root -d 'Root of the configuration tree' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l onetime -d 'Update the files once; exit with 1 if one cannot be updated'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l any-values -d 'Accept values other than plain words. Anyone who can write those keys can then put anything into the files'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l confdir -d 'confd directory, which contains conf.d/*.toml and templates/' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l prefix -d 'Key prefix; overrides the prefix of each template resource' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l endpoint -d 'Read from this etcd endpoint (repeatable; default: the endpoints in this machine\'s configuration)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l cacert -d 'CA certificate for verifying etcd\'s certificate; needed for https endpoints' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l cert -d 'Client certificate, if etcd requires one' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l key -d 'Private key of the client certificate' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l user -d 'User name for logging in to etcd' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l password-file -d 'File that contains the etcd user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l config-root -d 'Root directory under which the configuration is read' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l onetime -d 'Update the files once and exit; exits with 1 if a file cannot be updated'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -l any-values -d 'Also use keys and values that contain spaces, quotes or other special characters. Anyone who can write those keys can then inject arbitrary text into the files'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand balancer" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "adopt" -d 'Prepare this machine for image slots. Without --yes, only show what would change and whether it can'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "abandon" -d 'Undo `adopt`, and remove the slots with all that is in them'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "stage" -d 'Write an image into the slot that is free'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "adopt" -d 'Prepare this machine for image slots. Without --yes, only show whether that is possible and what would change'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "abandon" -d 'Undo `adopt`, and delete the image slots with all their contents'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "stage" -d 'Write an image into the free image slot'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "try" -d 'Boot an image slot once. Unless it is confirmed, the boot after that returns to the current default'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "offer" -d 'Hand an image slot to the update cycle, which tries it in a window, under the lock, and keeps it if the machine is healthy'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "confirm" -d 'Make the running image slot the default'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "leave" -d 'Make this machine\'s own system the default again'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "offer" -d 'Hand an image slot to the update cycle, which boots it in a maintenance window, under the reboot lock, and keeps it if the machine is healthy'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "confirm" -d 'Make the running image slot the default for future boots'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "leave" -d 'Make this machine\'s own system, rather than an image slot, the default again'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and not __fish_seen_subcommand_from adopt abandon stage try offer confirm leave help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from adopt" -l yes -d 'Do it'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from adopt" -l yes -d 'Make the changes'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from adopt" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from adopt" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from abandon" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from abandon" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from stage" -l sha256 -d 'Its SHA-256 in hex, from where the image is published' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from stage" -l sha256 -d 'Expected SHA-256 of the file in hex, as given by the image\'s publisher' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from stage" -l again -d 'Accept an image that has failed before'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from stage" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from stage" -s V -l version -d 'Print version'
@@ -347,204 +347,204 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_se
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from confirm" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from leave" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from leave" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "adopt" -d 'Prepare this machine for image slots. Without --yes, only show what would change and whether it can'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "abandon" -d 'Undo `adopt`, and remove the slots with all that is in them'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "stage" -d 'Write an image into the slot that is free'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "adopt" -d 'Prepare this machine for image slots. Without --yes, only show whether that is possible and what would change'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "abandon" -d 'Undo `adopt`, and delete the image slots with all their contents'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "stage" -d 'Write an image into the free image slot'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "try" -d 'Boot an image slot once. Unless it is confirmed, the boot after that returns to the current default'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "offer" -d 'Hand an image slot to the update cycle, which tries it in a window, under the lock, and keeps it if the machine is healthy'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "confirm" -d 'Make the running image slot the default'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "leave" -d 'Make this machine\'s own system the default again'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "offer" -d 'Hand an image slot to the update cycle, which boots it in a maintenance window, under the reboot lock, and keeps it if the machine is healthy'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "confirm" -d 'Make the running image slot the default for future boots'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "leave" -d 'Make this machine\'s own system, rather than an image slot, the default again'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand slots; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "init" -d 'Create new keys and empty channels'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "set" -d 'Print the packages of this machine, as a release has them'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "add" -d 'Put a release into a channel'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "promote" -d 'Put a release of one channel into another, on the same conditions'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "rollout" -d 'Pause or resume a rollout, or set its share'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "init" -d 'Create new signing keys and empty channels'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "set" -d 'Print this machine\'s installed packages as JSON, for use with `add --set`'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "add" -d 'Add a new release to a channel'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "promote" -d 'Copy a release from one channel to another, with the same conditions'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "rollout" -d 'Pause or resume a rollout, or set the share of machines that it reaches'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "recall" -d 'Withdraw a release: machines discard it if it is staged, and no longer install it'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "lift-barrier" -d 'Let nodes pass a barrier: they need not run it any more to get a later release'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "lift-barrier" -d 'Remove a release\'s barrier, so that nodes no longer have to install it before a later release'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "show" -d 'List each channel\'s releases'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "refresh" -d 'Renew the channel\'s signatures before they expire. Needs only the online key'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "renew-root" -d 'Sign a new root, before this one expires or to change keys. Machines that trust the old one follow'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "verify" -d 'Fetch a channel and check all of it, as a node would'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "publish" -d 'Upload the channel to the place that serves it'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "mirror" -d 'Verify and copy a channel for others to fetch. Run it again to update the copy'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "renew-root" -d 'Sign a new root, before the current one expires or to rotate keys. Machines that trust the old root accept the new one'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "verify" -d 'Download a channel\'s metadata and verify all of it, as a node would'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "publish" -d 'Upload the channel to the directory, server or bucket that serves it'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "mirror" -d 'Verify a channel and copy it to a local mirror. Run this again to update the mirror'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and not __fish_seen_subcommand_from init set add promote rollout recall lift-barrier show refresh renew-root verify publish mirror help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -l root-keys -d 'How many keys the root has' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -l threshold -d 'How many of them must sign a new root' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -l root-keys -d 'Number of root keys to create' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -l threshold -d 'Number of root keys that must sign a new root' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from init" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from set" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from set" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from set" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from set" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l to -d 'The channel that gets it' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l set -d 'Files that `rebootctl channel set` has printed, one for each system' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l image -d 'A whole system as one EROFS file, for nodes that are ready for images' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l archive -d 'An archive that nodes ask beside their own, such as a snapshot, as a line of sources.list(5) (repeatable)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l image-for -d 'The system that the image is of, as `ID CODENAME ARCHITECTURE` ("debian bookworm amd64"; default: that of the packages, or else of this machine)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l image-version -d 'The image\'s version, for people (default: the release\'s)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l to -d 'Channel to add the release to' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l set -d 'File with the output of `rebootctl channel set` (repeatable, one for each system)' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l image -d 'Complete system image as one EROFS file, for nodes that are prepared for image slots' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l archive -d 'Package archive that nodes use in addition to their own, such as a snapshot, as a line of sources.list(5) (repeatable)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l image-for -d 'System that the image is built for, as `ID CODENAME ARCHITECTURE` ("debian bookworm amd64"; default: the system of the release\'s packages, or else this machine\'s)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l image-version -d 'Version to display for the image (default: the release\'s version)' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l container -d 'Pin a container image to a digest (repeatable); no other image is then pulled' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l over -d 'How long the rollout takes to reach all machines ("24h"; default: at once)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l start -d 'When that begins (default: now)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l notes -d 'What it is about, or where to read that' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l urgency -d 'How urgent it is' -r -f -a "low\t'Whenever'
-medium\t'As usual'
-high\t'Fixes a flaw that is likely to be exploited'
-critical\t'Fixes a flaw that is being exploited'"
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l barrier -d 'Make every machine install it before any later release, for this reason' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l dead-end -d 'Allow no update from this release, for this reason' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l from -d 'What a node must run to be updated to it (">=2026.1")' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l min-agent -d 'The oldest lockkeeper that may install it' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l expires -d 'Begin no installation of it after this time' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l from-node -d 'The packages of this machine'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l start -d 'When the rollout starts (default: now)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l notes -d 'Release notes, or a link to them' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l urgency -d 'Urgency of the release' -r -f -a "low\t'Can be installed at any time'
+medium\t'An ordinary update'
+high\t'Fixes a vulnerability that is likely to be exploited'
+critical\t'Fixes a vulnerability that is being exploited'"
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l barrier -d 'Make every machine install this release before any later one, for the given reason' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l dead-end -d 'Allow no further updates on machines that run this release, for the given reason' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l from -d 'Offer this release only to nodes whose current release is in this version range (">=2026.1")' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l min-agent -d 'Oldest lockkeeper version that may install the release' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l expires -d 'Do not start installing the release after this time' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -l from-node -d 'Use the packages that are installed on this machine'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from add" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -l from -d 'The channel that has it' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -l to -d 'The channel that gets it' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -l from -d 'Channel that has the release' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -l to -d 'Channel to copy the release to' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -l over -d 'How long the rollout takes to reach all machines ("24h"; default: at once)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -l start -d 'When that begins (default: now)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -l start -d 'When the rollout starts (default: now)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from promote" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -f -a "pause" -d 'Pause the rollout at its current share'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -f -a "resume" -d 'Continue the rollout from its current share'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -f -a "pause" -d 'Pause the rollout at its current share of machines'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -f -a "resume" -d 'Continue the rollout from its current share of machines'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -f -a "set" -d 'Offer the release to a fixed share of the machines'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from rollout" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l reason -d 'Why; shown on every node' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l back-to -d 'The older release to roll machines back to (default: they stay until there is a newer one)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l channel -d 'Only in this channel (default: in all that have it)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l reason -d 'Reason for the recall; shown on every node' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l back-to -d 'Older release to roll machines back to (default: they keep the recalled release until there is a newer one)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -l channel -d 'Recall the release only in this channel (default: in all channels that have it)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from recall" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from lift-barrier" -l channel -d 'Only in this channel (default: in all that have it)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from lift-barrier" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from lift-barrier" -l channel -d 'Remove the barrier only in this channel (default: in all channels that have the release)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from lift-barrier" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from lift-barrier" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from lift-barrier" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from show" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from refresh" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from refresh" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from refresh" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from refresh" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from renew-root" -l replace -d 'Make new keys (repeatable)' -r -f -a "root\t'The root\'s own keys'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from renew-root" -l replace -d 'Generate new keys for this role (repeatable)' -r -f -a "root\t'The root keys, which sign new roots'
 release\t'The key that signs releases'
 online\t'The online key, which signs timestamps and snapshots'"
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from renew-root" -l key -d 'A file with a root key that is not in the folder (repeatable)' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from renew-root" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from renew-root" -l key -d 'File with a root key that is not in the channel directory (repeatable)' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from renew-root" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from renew-root" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from renew-root" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from verify" -l root -d 'The root that is trusted' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from verify" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from verify" -l root -d 'Trusted root metadata file, such as 1.root.json' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from verify" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from verify" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from verify" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from publish" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from publish" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from publish" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from publish" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from mirror" -l root -d 'The root that is trusted' -r -F
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from mirror" -s C -l folder -d 'The channel\'s folder, with its keys and what is published' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from mirror" -l root -d 'Trusted root metadata file, such as 1.root.json' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from mirror" -s C -l folder -d 'Channel directory, which contains the signing keys and the files to publish' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from mirror" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from mirror" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "init" -d 'Create new keys and empty channels'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "set" -d 'Print the packages of this machine, as a release has them'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "add" -d 'Put a release into a channel'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "promote" -d 'Put a release of one channel into another, on the same conditions'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "rollout" -d 'Pause or resume a rollout, or set its share'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "init" -d 'Create new signing keys and empty channels'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "set" -d 'Print this machine\'s installed packages as JSON, for use with `add --set`'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "add" -d 'Add a new release to a channel'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "promote" -d 'Copy a release from one channel to another, with the same conditions'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "rollout" -d 'Pause or resume a rollout, or set the share of machines that it reaches'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "recall" -d 'Withdraw a release: machines discard it if it is staged, and no longer install it'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "lift-barrier" -d 'Let nodes pass a barrier: they need not run it any more to get a later release'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "lift-barrier" -d 'Remove a release\'s barrier, so that nodes no longer have to install it before a later release'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "show" -d 'List each channel\'s releases'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "refresh" -d 'Renew the channel\'s signatures before they expire. Needs only the online key'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "renew-root" -d 'Sign a new root, before this one expires or to change keys. Machines that trust the old one follow'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "verify" -d 'Fetch a channel and check all of it, as a node would'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "publish" -d 'Upload the channel to the place that serves it'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "mirror" -d 'Verify and copy a channel for others to fetch. Run it again to update the copy'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "renew-root" -d 'Sign a new root, before the current one expires or to rotate keys. Machines that trust the old root accept the new one'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "verify" -d 'Download a channel\'s metadata and verify all of it, as a node would'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "publish" -d 'Upload the channel to the directory, server or bucket that serves it'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "mirror" -d 'Verify a channel and copy it to a local mirror. Run this again to update the mirror'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand channel; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand windows" -l at -d 'Ask about this instant instead of now (RFC 3339, such as 2026-12-24T02:30:00+01:00)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand windows" -l config -d 'Try this file alone, over the built-in values, instead of this machine\'s files' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand windows" -l at -d 'Evaluate the schedule at this time instead of now (RFC 3339, such as 2026-12-24T02:30:00+01:00)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand windows" -l config -d 'Use only this file, on top of the built-in defaults, instead of this machine\'s configuration' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand windows" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand windows" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand windows" -s V -l version -d 'Print version'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and not __fish_seen_subcommand_from check show help" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and not __fish_seen_subcommand_from check show help" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and not __fish_seen_subcommand_from check show help" -f -a "check" -d 'Say whether the configuration is good; every mistake with file, line and column'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and not __fish_seen_subcommand_from check show help" -f -a "show" -d 'Print every key with the value that counts'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and not __fish_seen_subcommand_from check show help" -f -a "check" -d 'Validate the configuration, and print every error with its file, line and column'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and not __fish_seen_subcommand_from check show help" -f -a "show" -d 'Print every key with its effective value'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and not __fish_seen_subcommand_from check show help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from check" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from check" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from show" -l origin -d 'Say behind each value which file and line it comes from'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from show" -l json -d 'Print JSON, always with the origins'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from show" -l origin -d 'After each value, print the file and line that set it'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from show" -l json -d 'Print JSON, which always includes the origins'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from show" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from show" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from help" -f -a "check" -d 'Say whether the configuration is good; every mistake with file, line and column'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from help" -f -a "show" -d 'Print every key with the value that counts'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from help" -f -a "check" -d 'Validate the configuration, and print every error with its file, line and column'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from help" -f -a "show" -d 'Print every key with its effective value'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand config; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "status" -d 'Show who holds the lock, and what this machine is doing'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "explain" -d 'Say why this machine is, or is not, being updated or rebooted'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "healthy" -d 'Say whether this machine passed its health checks after the last update or reboot. If not, name what fails and exit with 1'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "check" -d 'Look for updates now, and stage what is found'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "plan" -d 'Show what the last check has staged, what it kept back, and why'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "stale" -d 'List services that use deleted or replaced files, and what will be done about each. Needs no agent; only root sees all processes'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "status" -d 'Show which machines hold the reboot lock, and what this machine is doing'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "explain" -d 'Explain why this machine is, or is not, being updated or rebooted'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "healthy" -d 'Report whether this machine passed its health checks after the last update or reboot. If not, name the failures and exit with 1'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "check" -d 'Check for updates now, and stage them: download and verify them without installing'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "plan" -d 'Show the staged update, and which packages are kept back and why'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "stale" -d 'List services that use deleted or replaced files, and whether each needs a restart or a reboot. Works without the agent; only root sees all processes'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "workloads" -d 'Show what a reboot would do to each service and container: it comes back by itself, lockkeeper starts it, or it is lost. Exits with 1 if something would block an update'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "hooks" -d 'List the hooks for each point of an update. Exits with 1 if one cannot be run'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "hooks" -d 'List the hooks that run at each point of an update. Exits with 1 if a hook cannot be run'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "watch" -d 'Show the progress of staging and installing, until interrupted'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "apply" -d 'Install the staged update without waiting for a maintenance window, and reboot only if needed. Still takes a slot, drains the machine and checks its health'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "rollback" -d 'Roll back the last successful update: show what would change, then take a slot, drain, install the earlier packages, reboot if needed, and check health'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "reboot" -d 'Reboot this machine in its turn: take a slot, apply what is staged, reboot, verify'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "rehearse" -d 'Reboot this machine in its turn and install nothing, to see what survives a reboot: `explain` says afterwards what did not come back'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "run" -d 'Run a command in this machine\'s turn: take a slot, drain, run it, check health, give the slot back'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "accept" -d 'Accept this machine\'s state after a failed update or reboot: ignore what is missing or failing, give the slot back, and resume the group if this machine halted it'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "cancel" -d 'Cancel a requested reboot or rollback that has not begun'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "allow" -d 'Try a failed or rolled-back release, plan, package or container image again, or confirm that an upgrade to a new distribution release is complete. Then check for updates'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "send-need-reboot" -d 'Act as if an update needed a reboot: run the whole cycle, in this machine\'s turn and window'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "lock" -d 'Take a slot of the reboot lock by hand, for this node or another'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "unlock" -d 'Free a machine\'s slots, in all groups or in one. A running installation goes on, but the machine will not reboot. Check with `status` first that it is back, or gone for good'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "set-max" -d 'Change how many nodes may be down at once'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "halt" -d 'Halt this machine\'s groups, or one: no machine gets a slot until `resume`. Fails if the halt would not reach the fleet'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "resume" -d 'Lift a halt of this machine\'s groups, or of one, and print which halts remain. An admin\'s halt is lifted first; the halt of a failed update only if there is no other'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "queue" -d 'List the machines that wait for a slot, in order'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "history" -d 'Show who locked, unlocked or halted what, and why'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "nodes" -d 'All nodes of the fleet and what each does'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "forecast" -d 'Forecast which machines will be out of service when'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "metrics" -d 'Print this machine\'s metrics for Prometheus'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "notify" -d 'Test the configured webhook, mail and ping. Exits with 1 if one of them fails'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "leave" -d 'Remove this machine from its fleet: stop the agent, give back its slot and its place in the queue, and delete its record. Starting the agent joins again. Exits with 1, and keeps the slot, if an update is half done'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "doctor" -d 'Find problems with this machine, the lock and etcd, and say how to fix them. Exits with 6 if something needs attention'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "migrate" -d 'Import another program\'s settings, or the limit and holders of its lock groups. A group that cannot be imported whole is left unchanged. Safe to run again'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "balancer" -d 'Keep a load balancer\'s configuration in step with the machines in service, using confd\'s templates. Runs until stopped'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "slots" -d 'Manage image slots: whole systems that are booted once, and rolled back unless confirmed. Needs root'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "apply" -d 'Install the staged update without waiting for a maintenance window, and reboot only if needed. Still takes a lock slot, drains the machine and checks its health'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "rollback" -d 'Roll back the last successful update: show what would change, then take a lock slot, drain, install the previous packages, reboot if needed, and check health'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "reboot" -d 'Request a coordinated reboot: take a lock slot, install the staged update, reboot, and check health'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "rehearse" -d 'Request a coordinated reboot that installs nothing, to test what survives a reboot. Afterwards, `explain` lists the workloads that did not come back'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "run" -d 'Run a command under the reboot lock: take a slot, drain the machine, run the command, check health, and release the slot'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "accept" -d 'Accept this machine\'s state after a failed update or reboot: ignore missing workloads and failing checks, release the slot, and resume the group if this machine halted it'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "cancel" -d 'Cancel a requested reboot or rollback that has not started'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "allow" -d 'Allow a failed or rolled-back release, plan, package or container image to be tried again, or confirm that an upgrade to a new distribution release is complete. Then check for updates'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "send-need-reboot" -d 'Act as if an update needed a reboot: run the full update cycle, once this machine has a maintenance window and a lock slot'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "lock" -d 'Take a slot of the reboot lock manually, for this node or another'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "unlock" -d 'Release a machine\'s lock slots, in all groups or in one. A running installation continues, but the machine will not reboot. First check with `status` that the machine is back, or permanently gone'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "set-max" -d 'Set how many nodes of a group may be down at once'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "halt" -d 'Halt updates and reboots in this machine\'s groups, or in one group: no machine gets a slot until `resume`. Fails if the halt would not reach the rest of the fleet'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "resume" -d 'Lift a halt of this machine\'s groups, or of one group, and print the halts that remain. An administrator\'s halt is lifted first; a halt caused by a failed update is lifted only if there is no other'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "queue" -d 'List the machines that are waiting for a lock slot, in queue order'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "history" -d 'Show a group\'s history of locks, unlocks and halts, with who made each change and why'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "nodes" -d 'List the nodes of the fleet and what each is doing'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "forecast" -d 'Forecast which machines will be out of service, and when'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "metrics" -d 'Print this machine\'s metrics in the Prometheus text format'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "notify" -d 'Test the configured notifications: webhook, mail and ping. Exits with 1 if one of them fails'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "leave" -d 'Remove this machine from its fleet: stop the agent, release its slot and its place in the queue, and delete its node record. The machine rejoins when the agent starts again. Exits with 1, and keeps the slot, if an update is unfinished'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "doctor" -d 'Diagnose problems with this machine, the lock and etcd, and suggest fixes. Exits with 6 if something needs attention'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "migrate" -d 'Import another program\'s settings, or the slot limits and holders of its lock groups. A group that cannot be imported completely is left unchanged. Safe to run again'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "balancer" -d 'Keep a load balancer\'s configuration in sync with the machines in service, using confd templates. Runs until stopped'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "slots" -d 'Manage image slots: complete system images that are booted once, and rolled back unless confirmed. Needs root'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "channel" -d 'Create, publish and inspect release channels'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "windows" -d 'Show whether a maintenance window is open, and when the next ones are'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "windows" -d 'Show whether a maintenance window is open, and when the next ones open'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "config" -d 'Check or show the configuration'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and not __fish_seen_subcommand_from status explain healthy check plan stale workloads hooks watch apply rollback reboot rehearse run accept cancel allow send-need-reboot lock unlock set-max halt resume queue history nodes forecast metrics notify leave doctor migrate balancer slots channel windows config help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from migrate" -f -a "locksmith" -d 'From locksmith (Flatcar\'s reboot manager): etcd\'s v2 API. Stop every locksmithd first'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from migrate" -f -a "airlock" -d 'From airlock: etcd\'s v3 API. Stop airlock first'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from migrate" -f -a "unattended-upgrades" -d 'From unattended-upgrades: writes what its configuration means as a file in /etc/lockkeeper/conf.d, and lists what has no equivalent'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "adopt" -d 'Prepare this machine for image slots. Without --yes, only show what would change and whether it can'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "abandon" -d 'Undo `adopt`, and remove the slots with all that is in them'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "stage" -d 'Write an image into the slot that is free'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from migrate" -f -a "locksmith" -d 'Import the lock of locksmith (Flatcar\'s reboot manager) through etcd\'s v2 API. Stop every locksmithd first'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from migrate" -f -a "airlock" -d 'Import the lock of airlock through etcd\'s v3 API. Stop airlock first'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from migrate" -f -a "unattended-upgrades" -d 'Translate the configuration of unattended-upgrades into a file in /etc/lockkeeper/conf.d, and list the options that have no equivalent'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "adopt" -d 'Prepare this machine for image slots. Without --yes, only show whether that is possible and what would change'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "abandon" -d 'Undo `adopt`, and delete the image slots with all their contents'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "stage" -d 'Write an image into the free image slot'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "try" -d 'Boot an image slot once. Unless it is confirmed, the boot after that returns to the current default'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "offer" -d 'Hand an image slot to the update cycle, which tries it in a window, under the lock, and keeps it if the machine is healthy'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "confirm" -d 'Make the running image slot the default'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "leave" -d 'Make this machine\'s own system the default again'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "init" -d 'Create new keys and empty channels'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "set" -d 'Print the packages of this machine, as a release has them'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "add" -d 'Put a release into a channel'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "promote" -d 'Put a release of one channel into another, on the same conditions'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "rollout" -d 'Pause or resume a rollout, or set its share'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "offer" -d 'Hand an image slot to the update cycle, which boots it in a maintenance window, under the reboot lock, and keeps it if the machine is healthy'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "confirm" -d 'Make the running image slot the default for future boots'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from slots" -f -a "leave" -d 'Make this machine\'s own system, rather than an image slot, the default again'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "init" -d 'Create new signing keys and empty channels'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "set" -d 'Print this machine\'s installed packages as JSON, for use with `add --set`'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "add" -d 'Add a new release to a channel'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "promote" -d 'Copy a release from one channel to another, with the same conditions'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "rollout" -d 'Pause or resume a rollout, or set the share of machines that it reaches'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "recall" -d 'Withdraw a release: machines discard it if it is staged, and no longer install it'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "lift-barrier" -d 'Let nodes pass a barrier: they need not run it any more to get a later release'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "lift-barrier" -d 'Remove a release\'s barrier, so that nodes no longer have to install it before a later release'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "show" -d 'List each channel\'s releases'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "refresh" -d 'Renew the channel\'s signatures before they expire. Needs only the online key'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "renew-root" -d 'Sign a new root, before this one expires or to change keys. Machines that trust the old one follow'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "verify" -d 'Fetch a channel and check all of it, as a node would'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "publish" -d 'Upload the channel to the place that serves it'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "mirror" -d 'Verify and copy a channel for others to fetch. Run it again to update the copy'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from config" -f -a "check" -d 'Say whether the configuration is good; every mistake with file, line and column'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from config" -f -a "show" -d 'Print every key with the value that counts'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "renew-root" -d 'Sign a new root, before the current one expires or to rotate keys. Machines that trust the old root accept the new one'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "verify" -d 'Download a channel\'s metadata and verify all of it, as a node would'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "publish" -d 'Upload the channel to the directory, server or bucket that serves it'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from channel" -f -a "mirror" -d 'Verify a channel and copy it to a local mirror. Run this again to update the mirror'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from config" -f -a "check" -d 'Validate the configuration, and print every error with its file, line and column'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand help; and __fish_seen_subcommand_from config" -f -a "show" -d 'Print every key with its effective value'
