@@ -419,5 +419,6 @@ fn parse_unit(name: &str, properties: &PropertyMap) -> SystemdUnit {
         nofail: properties.is_nofail_mount(name, &fragment),
         stop_when_unneeded: properties.get("StopWhenUnneeded"),
         since: properties.state_since(),
+        stopped_at: timestamp_from_micros(properties.get("InactiveEnterTimestamp")),
     }
 }

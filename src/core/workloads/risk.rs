@@ -91,7 +91,7 @@ pub fn port_conflict_warnings(
         let later = |container: &&Container| {
             container.running
                 && !container.ports.is_empty()
-                && is_later(container.started, unit.since)
+                && is_later(container.started, unit.stopped_at)
         };
         for container in containers.iter().filter(later) {
             let Container { name, engine, ports, .. } = container;
@@ -110,11 +110,12 @@ pub fn port_conflict_warnings(
 /// Returns whether the service starts at boot but was stopped after the boot finished.
 fn was_stopped_since_boot(unit: &SystemdUnit, boot: &BootGraph) -> bool {
     unit.active == "inactive"
+        && unit.load == "loaded"
         && unit.service_type != "oneshot"
         && unit.triggered_by.is_empty()
         && unit.is_workload()
         && boot.starts_at_boot(unit)
-        && is_later(unit.since, boot.finished_at)
+        && is_later(unit.stopped_at, boot.finished_at)
 }
 
 /// Returns whether `at` is later than `than`, or `false` if either time is unknown.
@@ -174,6 +175,7 @@ mod tests {
             active: "inactive".to_owned(),
             sub: "dead".to_owned(),
             since: at(200),
+            stopped_at: at(200),
             ..running_service("apache2.service")
         };
         let nginx = Container {
@@ -182,8 +184,10 @@ mod tests {
             ..running_container("nginx")
         };
         let disabled = SystemdUnit { wanted_by: Vec::new(), ..apache.clone() };
-        let ended_at_boot = SystemdUnit { since: at(50), ..apache.clone() };
-        let never_ran = SystemdUnit { since: None, ..apache.clone() };
+        let ended_at_boot = SystemdUnit { stopped_at: at(50), ..apache.clone() };
+        let never_ran = SystemdUnit { stopped_at: None, ..apache.clone() };
+        let masked = SystemdUnit { load: "masked".to_owned(), ..apache.clone() };
+        let not_installed = SystemdUnit { load: "not-found".to_owned(), ..apache.clone() };
         let job = SystemdUnit { service_type: "oneshot".to_owned(), ..apache.clone() };
         let before = Container { started: at(150), ..nginx.clone() };
         let without_ports = Container { ports: Vec::new(), ..nginx.clone() };
@@ -194,6 +198,8 @@ mod tests {
             (&disabled, &nginx, false),
             (&ended_at_boot, &nginx, false),
             (&never_ran, &nginx, false),
+            (&masked, &nginx, false),
+            (&not_installed, &nginx, false),
             (&job, &nginx, false),
         ] {
             let stopped = Units::from([(unit.name.clone(), unit.clone())]);

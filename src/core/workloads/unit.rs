@@ -66,6 +66,9 @@ pub struct SystemdUnit {
     pub stop_when_unneeded: bool,
     /// When an activating unit began to start. For any other unit, when its state last changed.
     pub since: Option<Timestamp>,
+    /// When the unit last stopped. `None` if it has not run in this boot. `since` cannot tell,
+    /// because a `daemon-reload` sets it for units that never ran.
+    pub stopped_at: Option<Timestamp>,
 }
 
 /// systemd units, keyed by unit name.
