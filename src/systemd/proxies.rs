@@ -35,6 +35,7 @@ pub(crate) trait Manager {
     fn reexecute(&self) -> zbus::Result<()>;
     fn reset_failed_unit(&self, name: &str) -> zbus::Result<()>;
     fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath>;
+    fn ref_unit(&self, name: &str) -> zbus::Result<()>;
     fn list_units_by_patterns(
         &self,
         states: &[&str],

@@ -85,6 +85,12 @@ impl Systemd {
         Ok(parse_unit(name, &self.read_properties(name, interface).await?))
     }
 
+    /// Keeps a unit loaded until this connection closes. systemd unloads an inactive unit that
+    /// nothing refers to, and then forgets which of its conditions was false.
+    pub async fn keep_loaded(&self, name: &str) -> Result<(), SystemdError> {
+        self.manager().await?.ref_unit(name).await.map_err(call_error(format!("RefUnit {name}")))
+    }
+
     /// Returns the units that `name` lists in `Requires=`.
     pub async fn required_units(&self, name: &str) -> Result<Vec<String>, SystemdError> {
         Ok(self.common_properties(name).await?.get("Requires"))
@@ -308,6 +314,24 @@ fn is_unit_specific_error(error: &str) -> bool {
 /// details of the last run.
 type ExecCommandRow = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32);
 
+/// One entry of `Conditions` or `Asserts`: the setting's name, whether it is triggering (`|`),
+/// whether it is negated (`!`), its value, and the last result (negative if false, 0 if untested).
+type ConditionRow = (String, bool, bool, String, i32);
+
+/// Returns the conditions that prevented a start, in unit file syntax. Triggering conditions are
+/// alternatives, so they count only if all of them are false.
+fn format_unmet_conditions(rows: &[ConditionRow]) -> Vec<String> {
+    let all_triggers_false = rows.iter().all(|(_, trigger, _, _, result)| !*trigger || *result < 0);
+    rows.iter()
+        .filter(|(_, trigger, _, _, result)| *result < 0 && (!*trigger || all_triggers_false))
+        .map(|(name, trigger, negated, value, _)| {
+            let trigger = if *trigger { "|" } else { "" };
+            let negated = if *negated { "!" } else { "" };
+            format!("{name}={trigger}{negated}{value}")
+        })
+        .collect()
+}
+
 /// A snapshot of all properties of one D-Bus object.
 pub(super) struct PropertyMap(pub(super) HashMap<String, OwnedVariant>);
 
@@ -342,6 +366,15 @@ impl PropertyMap {
         name.rsplit('.').next() == Some("mount")
             && fragment.starts_with("/run/systemd/generator")
             && !required.iter().any(|by| by.ends_with("-fs.target"))
+    }
+
+    /// Returns the conditions and assertions that prevented the unit's last start.
+    fn unmet_conditions(&self) -> Vec<String> {
+        [("ConditionResult", "Conditions"), ("AssertResult", "Asserts")]
+            .into_iter()
+            .filter(|(result, _)| !self.get::<bool>(result))
+            .flat_map(|(_, list)| format_unmet_conditions(&self.get::<Vec<ConditionRow>>(list)))
+            .collect()
     }
 
     fn has_job(&self) -> bool {
@@ -420,5 +453,28 @@ fn parse_unit(name: &str, properties: &PropertyMap) -> SystemdUnit {
         stop_when_unneeded: properties.get("StopWhenUnneeded"),
         since: properties.state_since(),
         stopped_at: timestamp_from_micros(properties.get("InactiveEnterTimestamp")),
+        unmet_conditions: properties.unmet_conditions(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn triggering_conditions_are_unmet_only_if_all_are_false() {
+        let row = |trigger: bool, negated: bool, path: &str, result: i32| {
+            ("ConditionPathExists".to_owned(), trigger, negated, path.to_owned(), result)
+        };
+        let rows =
+            [row(true, false, "/a", -1), row(true, false, "/b", 1), row(false, true, "/c", -1)];
+        assert_eq!(format_unmet_conditions(&rows), ["ConditionPathExists=!/c"]);
+        let rows =
+            [row(true, false, "/a", -1), row(true, true, "/b", -1), row(false, true, "/c", 1)];
+        assert_eq!(
+            format_unmet_conditions(&rows),
+            ["ConditionPathExists=|/a", "ConditionPathExists=|!/b"]
+        );
+        assert_eq!(format_unmet_conditions(&[row(false, false, "/untested", 0)]), [""; 0]);
     }
 }

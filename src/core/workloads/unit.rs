@@ -69,6 +69,9 @@ pub struct SystemdUnit {
     /// When the unit last stopped. `None` if it has not run in this boot. `since` cannot tell,
     /// because a `daemon-reload` sets it for units that never ran.
     pub stopped_at: Option<Timestamp>,
+    /// The `Condition…=` and `Assert…=` settings that prevented the last start, as they are written
+    /// in the unit file.
+    pub unmet_conditions: Vec<String>,
 }
 
 /// systemd units, keyed by unit name.
@@ -143,6 +146,17 @@ impl SystemdUnit {
     #[must_use]
     pub fn describe_state(&self) -> String {
         format!("{} is {} ({})", self.name, self.active, self.sub)
+    }
+
+    /// Describes an inactive unit, with the conditions that prevented its start.
+    #[must_use]
+    pub(crate) fn describe_not_running(&self) -> String {
+        let name = &self.name;
+        match self.unmet_conditions.as_slice() {
+            [] => format!("{name} is not running"),
+            [one] => format!("{name} is not running, because its {one} is false"),
+            all => format!("{name} is not running, because its {} are false", all.join(" and ")),
+        }
     }
 
     /// Returns whether systemd is still waiting for the unit to start, reload or stop. systemd
@@ -401,5 +415,18 @@ mod tests {
             !SystemdUnit { name: "lockkeeperd.service".to_owned(), ..failed.clone() }.is_failing()
         );
         assert!(!SystemdUnit { name: "user@1000.service".to_owned(), ..failed }.is_failing());
+    }
+
+    #[test]
+    fn inactive_unit_is_described_with_its_unmet_conditions() {
+        let describe = |unmet: &[&str]| {
+            SystemdUnit { unmet_conditions: to_strings(unmet), ..running_service("a.service") }
+                .describe_not_running()
+        };
+        assert_eq!(describe(&[]), "a.service is not running");
+        assert_eq!(
+            describe(&["ConditionPathExists=!/a"]),
+            "a.service is not running, because its ConditionPathExists=!/a is false"
+        );
     }
 }

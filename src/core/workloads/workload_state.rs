@@ -120,7 +120,7 @@ impl ObservedWorkloads {
         } else if now.stop_when_unneeded || now.triggered_by.iter().any(armed) {
             WorkloadState::Healthy // systemd starts the unit on demand.
         } else {
-            WorkloadState::Down(self.with_start_error(name, format!("{name} is not running")))
+            WorkloadState::Down(self.with_start_error(name, now.describe_not_running()))
         }
     }
 

@@ -17,7 +17,7 @@ use lockkeeper_core::workloads::{
 use lockkeeper_host::clock;
 use lockkeeper_systemd::jobs::JobOutcome;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::{
     expected_stops, leftover,
@@ -361,6 +361,12 @@ async fn collect_started_units(
             started.push(name);
         } else {
             warn!("{name} could not be started: {end}, and it is {active}");
+            // If a false condition prevents the next start too, the failure reason can name it.
+            if active == "inactive"
+                && let Err(error) = context.systemd.keep_loaded(&name).await
+            {
+                debug!("{error}");
+            }
         }
     }
     Ok(started)
