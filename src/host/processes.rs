@@ -72,6 +72,14 @@ pub fn is_flocked_by_root(file: &File) -> io::Result<bool> {
     }))
 }
 
+/// Returns the path of a process's executable, even if the file has been replaced since.
+#[must_use]
+pub fn executable_path(pid: u32) -> Option<String> {
+    let link = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+    let path = link.to_str()?;
+    Some(path.strip_suffix(" (deleted)").unwrap_or(path).to_owned())
+}
+
 fn start_time(proc_dir: &Path) -> io::Result<Option<Timestamp>> {
     let Ok(text) = fs::read_to_string(proc_dir.join("stat")) else { return Ok(None) };
     let Some(ticks) = parse_start_ticks(&text) else { return Ok(None) };

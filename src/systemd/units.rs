@@ -454,6 +454,7 @@ fn parse_unit(name: &str, properties: &PropertyMap) -> SystemdUnit {
         since: properties.state_since(),
         stopped_at: timestamp_from_micros(properties.get("InactiveEnterTimestamp")),
         unmet_conditions: properties.unmet_conditions(),
+        main_pid: properties.get("MainPID"),
     }
 }
 

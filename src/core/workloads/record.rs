@@ -91,6 +91,9 @@ pub struct RecordedUnit {
     /// The name of a manually started mount unit that starting this unit would pull in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mounts: Option<String>,
+    /// The executable of the unit's main process. `ExecStart=` may name only a wrapper.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub program: Option<String>,
     /// Why lockkeeper must not start the unit. `None` if it may.
     #[serde(skip)]
     pub skip_reason: Option<String>,
@@ -358,6 +361,7 @@ impl RecordedUnit {
             started: unit.since,
             in_restart_loop: false,
             mounts: None,
+            program: None,
             skip_reason: None,
         }
     }

@@ -1,9 +1,9 @@
 //! Finds the packages of an update that may have caused a workload to fail. The result is added to
-//! the failure reason, as a hint for the administrator.
+//! the failure reason, and tells which failed units the update has changed.
 
 use std::collections::BTreeMap;
 
-use super::record::{SystemdUnit, Units};
+use super::record::{RecordedUnit, Units};
 use crate::packages::plan::Plan;
 
 /// The packages that all containers of an engine depend on, keyed by the engine's suffix in
@@ -13,79 +13,150 @@ const ENGINE_PACKAGES: &[(&str, &[&str])] = &[
     ("(podman)", &["podman", "conmon", "crun", "runc", "netavark", "aardvark-dns"]),
 ];
 
-/// Returns the unit files and programs of `units`, so that the caller can look up which packages
-/// own them.
+/// A program or unit file that a unit uses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UsedFile {
+    pub unit: String,
+    pub path: String,
+    /// Whether this was the executable of the unit's main process before the update.
+    pub is_main_program: bool,
+}
+
+/// Returns the programs and unit files of `units`, so that the caller can look up which packages
+/// own them. The main programs, which only the record knows, come first.
 #[must_use]
-pub fn files_used_by_units(units: &Units) -> Vec<String> {
-    units.values().flat_map(files_used_by_unit).cloned().collect()
+pub fn files_used_by_units(units: &Units, recorded: &[RecordedUnit]) -> Vec<UsedFile> {
+    let mut files = Vec::new();
+    for unit in recorded.iter().filter(|unit| units.contains_key(&unit.name)) {
+        if let Some(path) = unit.program.clone() {
+            files.push(UsedFile { unit: unit.name.clone(), path, is_main_program: true });
+        }
+    }
+    for unit in units.values() {
+        let commands = unit.exec_start_pre.iter().chain(&unit.exec_start);
+        for path in commands.filter_map(|command| command.first()).chain([&unit.file]) {
+            let (unit, path) = (unit.name.clone(), path.clone());
+            files.push(UsedFile { unit, path, is_main_program: false });
+        }
+    }
+    files.retain(|file| file.path.starts_with('/'));
+    files
 }
 
-/// Returns the programs that a unit runs, and its unit file.
-fn files_used_by_unit(unit: &SystemdUnit) -> impl Iterator<Item = &String> {
-    let programs =
-        unit.exec_start_pre.iter().chain(&unit.exec_start).filter_map(|command| command.first());
-    programs.chain([&unit.file]).filter(|file| file.starts_with('/'))
-}
-
-/// Returns a message for each package in `plan` that a `missing` workload depends on. `owners` maps
-/// file paths to the packages that own them.
+/// Returns a message for each package in `plan` that a `missing` workload depends on, starting with
+/// those that provide a main program. `files` are the files of the missing units, and `owners` maps
+/// their paths to the packages that own them.
 #[must_use]
 pub fn describe_suspect_packages(
     missing: &[String],
-    units: &Units,
+    files: &[UsedFile],
     owners: &BTreeMap<String, Vec<String>>,
     plan: &Plan,
 ) -> Vec<String> {
-    let mut messages = Vec::new();
+    let (mut first, mut others) = (Vec::new(), Vec::new());
     for package in &plan.packages {
-        let owns =
-            |file: &&String| owners.get(*file).is_some_and(|names| names.contains(&package.name));
-        let by_file = missing
-            .iter()
-            .filter_map(|name| units.get(name))
-            .flat_map(files_used_by_unit)
-            .find(owns);
+        let by_file = files.iter().find(|file| is_owned_by(file, &package.name, owners));
         let engine = ENGINE_PACKAGES.iter().find(|(engine, packages)| {
             packages.contains(&package.name.as_str())
                 && missing.iter().any(|name| name.ends_with(engine))
         });
         let relation = match (by_file, engine) {
-            (Some(file), _) => format!("provides {file}"),
+            (Some(file), _) => format!("provides {}", file.path),
             (None, Some((engine, _))) => {
                 format!("is used to run {} containers", engine.trim_matches(['(', ')']))
             }
             (None, None) => continue,
         };
-        messages.push(format!(
-            "{} {}, which this update has installed, {relation}",
-            package.name, package.to
-        ));
+        let message =
+            format!("{} {}, which this update has installed, {relation}", package.name, package.to);
+        if by_file.is_some_and(|file| file.is_main_program) {
+            first.push(message);
+        } else {
+            others.push(message);
+        }
     }
-    messages
+    first.extend(others);
+    first
+}
+
+/// Returns the sorted names of the units for which a package in `plan` provides one of `files`.
+#[must_use]
+pub fn find_changed_units(
+    files: &[UsedFile],
+    owners: &BTreeMap<String, Vec<String>>,
+    plan: &Plan,
+) -> Vec<String> {
+    let mut units: Vec<String> = files
+        .iter()
+        .filter(|file| plan.packages.iter().any(|package| is_owned_by(file, &package.name, owners)))
+        .map(|file| file.unit.clone())
+        .collect();
+    units.sort_unstable();
+    units.dedup();
+    units
+}
+
+fn is_owned_by(file: &UsedFile, package: &str, owners: &BTreeMap<String, Vec<String>>) -> bool {
+    owners.get(&file.path).is_some_and(|names| names.iter().any(|name| name == package))
 }
 
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
+
     use super::*;
-    use crate::{packages::plan::testing::plan, workloads::unit::testing::running_service};
+    use crate::{
+        packages::plan::testing::plan,
+        workloads::{
+            record::WorkloadRecord,
+            unit::testing::{running_service, to_strings},
+        },
+    };
+
+    fn units_running(name: &str, program: &str) -> Units {
+        let mut unit = running_service(name);
+        unit.exec_start = vec![to_strings(&[program, "-g"])];
+        [(name.to_owned(), unit)].into()
+    }
 
     #[test]
     fn package_is_suspect_if_it_owns_a_used_file_or_is_part_of_the_engine() {
-        let mut web = running_service("web.service");
-        web.exec_start = vec![vec!["/usr/sbin/nginx".to_owned(), "-g".to_owned()]];
-        let units: Units = [(web.name.clone(), web)].into();
-        assert!(files_used_by_units(&units).contains(&"/usr/sbin/nginx".to_owned()));
-        let owners = [("/usr/sbin/nginx".to_owned(), vec!["nginx-core".to_owned()])].into();
-        let suspects = |missing: &[&str], names: &[&str]| {
-            let missing: Vec<String> = missing.iter().map(|name| (*name).to_owned()).collect();
-            super::describe_suspect_packages(&missing, &units, &owners, &plan(names))
+        let files = files_used_by_units(&units_running("web.service", "/usr/sbin/nginx"), &[]);
+        let owners = BTreeMap::from([("/usr/sbin/nginx".to_owned(), to_strings(&["nginx-core"]))]);
+        let suspects = |missing: &[&str], files: &[UsedFile], names: &[&str]| {
+            describe_suspect_packages(&to_strings(missing), files, &owners, &plan(names))
         };
         let nginx = "nginx-core 2, which this update has installed, provides /usr/sbin/nginx";
-        assert_eq!(suspects(&["web.service"], &["libc6", "nginx-core"]), [nginx]);
-        assert_eq!(suspects(&["web.service"], &["libc6", "docker.io"]), [""; 0]);
+        assert_eq!(suspects(&["web.service"], &files, &["libc6", "nginx-core"]), [nginx]);
+        assert_eq!(suspects(&["web.service"], &files, &["libc6", "docker.io"]), [""; 0]);
         let docker =
             "docker.io 2, which this update has installed, is used to run docker containers";
-        assert_eq!(suspects(&["container db (docker)"], &["docker.io", "podman"]), [docker]);
-        assert_eq!(suspects(&[], &["docker.io", "nginx-core"]), [""; 0]);
+        assert_eq!(suspects(&["container db (docker)"], &[], &["docker.io", "podman"]), [docker]);
+        assert_eq!(suspects(&[], &[], &["docker.io", "nginx-core"]), [""; 0]);
+        assert_eq!(find_changed_units(&files, &owners, &plan(&["nginx-core"])), ["web.service"]);
+        assert_eq!(find_changed_units(&files, &owners, &plan(&["libc6"])), [""; 0]);
+    }
+
+    #[test]
+    fn package_of_the_main_program_comes_before_that_of_the_wrapper() {
+        let units = units_running("db.service", "/usr/bin/db-ctl");
+        let mut record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &units, &[]);
+        record.units[0].program = Some("/usr/lib/db/server".to_owned());
+        let files = files_used_by_units(&units, &record.units);
+        let owners = BTreeMap::from([
+            ("/usr/bin/db-ctl".to_owned(), to_strings(&["db-common"])),
+            ("/usr/lib/db/server".to_owned(), to_strings(&["db-server"])),
+        ]);
+        let both = plan(&["db-common", "db-server"]);
+        assert_eq!(
+            describe_suspect_packages(&to_strings(&["db.service"]), &files, &owners, &both),
+            [
+                "db-server 2, which this update has installed, provides /usr/lib/db/server",
+                "db-common 2, which this update has installed, provides /usr/bin/db-ctl",
+            ]
+        );
+        assert_eq!(find_changed_units(&files, &owners, &both), ["db.service"]);
+        assert_eq!(find_changed_units(&files, &owners, &plan(&["db-server"])), ["db.service"]);
+        assert!(files_used_by_units(&Units::new(), &record.units).is_empty());
     }
 }

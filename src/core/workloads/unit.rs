@@ -72,6 +72,8 @@ pub struct SystemdUnit {
     /// The `Condition…=` and `Assert…=` settings that prevented the last start, as they are written
     /// in the unit file.
     pub unmet_conditions: Vec<String>,
+    /// The id of a service's main process, or 0 if there is none.
+    pub main_pid: u32,
 }
 
 /// systemd units, keyed by unit name.

@@ -1,5 +1,5 @@
-//! Finds the updated packages that a failed workload uses. The result appears in failure reports
-//! and affects no decision.
+//! Finds the updated packages that a failed workload uses, and the failed units that the update has
+//! changed.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use lockkeeper_core::{error::chain, packages::plan::PlanId, workloads::suspect_p
 use lockkeeper_packages::{PackageError, package_manager, plans};
 use tracing::debug;
 
+use super::record_file;
 use crate::context::ExecutorContext;
 
 /// Caches which updated packages the failed workloads use, so that the package manager is not
@@ -16,6 +17,7 @@ pub(crate) struct AttributionCache {
     plan: Option<PlanId>,
     missing: Vec<String>,
     messages: Vec<String>,
+    changed_units: Vec<String>,
 }
 
 impl AttributionCache {
@@ -27,44 +29,60 @@ impl AttributionCache {
         plan: &PlanId,
         missing: &[String],
     ) -> Vec<String> {
-        if self.plan.as_ref() != Some(plan) || self.missing != missing {
-            match find_related_packages(context, plan, missing).await {
-                Ok(ties) => {
-                    *self = Self {
-                        plan: Some(plan.clone()),
-                        missing: missing.to_vec(),
-                        messages: ties,
-                    };
-                }
-                Err(why) => {
-                    debug!("cannot determine which updated packages relate to the failure: {why}");
-                    return Vec::new();
-                }
-            }
-        }
+        self.refresh(context, plan, missing).await;
         self.messages.clone()
+    }
+
+    /// Returns the units in `missing`, recorded or not, whose program or unit file belongs to a
+    /// package of `plan`. Returns none if that cannot be determined.
+    pub(crate) async fn changed_units(
+        &mut self,
+        context: &ExecutorContext,
+        plan: &PlanId,
+        missing: &[String],
+    ) -> Vec<String> {
+        self.refresh(context, plan, missing).await;
+        self.changed_units.clone()
+    }
+
+    /// After an error, the cache is empty, so that the next call tries again.
+    async fn refresh(&mut self, context: &ExecutorContext, plan: &PlanId, missing: &[String]) {
+        if self.plan.as_ref() != Some(plan) || self.missing != missing {
+            *self = attribute_failures(context, plan, missing).await.unwrap_or_else(|why| {
+                debug!("cannot determine which updated packages relate to the failure: {why}");
+                Self::default()
+            });
+        }
     }
 }
 
-async fn find_related_packages(
+async fn attribute_failures(
     context: &ExecutorContext,
     id: &PlanId,
     missing: &[String],
-) -> Result<Vec<String>, String> {
+) -> Result<AttributionCache, String> {
     let describe = |error: PackageError| chain(&error);
     let plan = plans::load(&context.layout, id).map_err(describe)?;
     // Keep only system units. The names of containers, checks and users' workloads contain a space.
     let names: Vec<String> = missing.iter().filter(|name| !name.contains(' ')).cloned().collect();
     let units = context.systemd.read_units(&names).await.map_err(|error| chain(&error))?;
-    let files = suspect_packages::files_used_by_units(&units);
-    let owners = if files.is_empty() {
+    let record = record_file::load(context).map_err(|error| chain(&error))?;
+    let recorded = record.map(|record| record.units).unwrap_or_default();
+    let files = suspect_packages::files_used_by_units(&units, &recorded);
+    let paths: Vec<String> = files.iter().map(|file| file.path.clone()).collect();
+    let owners = if paths.is_empty() {
         BTreeMap::new()
     } else {
         package_manager::detect(&context.layout)
             .map_err(describe)?
-            .file_owners(&files)
+            .file_owners(&paths)
             .await
             .map_err(describe)?
     };
-    Ok(suspect_packages::describe_suspect_packages(missing, &units, &owners, &plan))
+    Ok(AttributionCache {
+        plan: Some(id.clone()),
+        missing: missing.to_vec(),
+        messages: suspect_packages::describe_suspect_packages(missing, &files, &owners, &plan),
+        changed_units: suspect_packages::find_changed_units(&files, &owners, &plan),
+    })
 }

@@ -13,7 +13,7 @@ use lockkeeper_core::{
         rootless::sanitize_user_messages,
     },
 };
-use lockkeeper_host::{clock, state_file};
+use lockkeeper_host::{clock, processes, state_file};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -136,7 +136,11 @@ async fn scan_running_workloads(
         warn!("{sentence}");
     }
     let boot_id = context.systemd.current_boot_id().await?.0;
-    let record = WorkloadRecord::new(boot_id, clock::wall(), &boot.units, &found.running);
+    let mut record = WorkloadRecord::new(boot_id, clock::wall(), &boot.units, &found.running);
+    for unit in &mut record.units {
+        let pid = boot.units.get(&unit.name).map(|now| now.main_pid).filter(|pid| *pid != 0);
+        unit.program = pid.and_then(processes::executable_path);
+    }
     Ok((record.with_starters(&boot).with_stopped(found.stopped), boot))
 }
 

@@ -23,6 +23,7 @@ fn recorded(name: &str) -> RecordedUnit {
         started: None,
         in_restart_loop: false,
         mounts: None,
+        program: None,
         skip_reason: None,
     }
 }
