@@ -13,6 +13,7 @@ pub mod engine_commands;
 pub mod excuse;
 pub(crate) mod failures;
 pub mod health;
+pub mod instances;
 pub mod nameless;
 pub mod order;
 pub mod orphan;

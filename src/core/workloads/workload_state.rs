@@ -45,6 +45,8 @@ pub struct ObservedWorkloads {
     pub containers: ContainerMap,
     /// Maps each recorded container that was replaced to the name of its replacement.
     pub replacements: BTreeMap<(Engine, String), String>,
+    /// Maps each recorded template instance that was replaced to the name of its replacement.
+    pub unit_replacements: BTreeMap<String, String>,
     /// The container engines that do not respond, with the error message for each.
     pub unreachable_engines: BTreeMap<Engine, String>,
     /// The unit files of recorded units that still exist on disk.
@@ -111,7 +113,9 @@ impl ObservedWorkloads {
         let is_legitimate = |end: &&StopReason| {
             **end != StopReason::Completed || recorded.starter == Some(WorkloadStarter::Nobody)
         };
-        if let Some(end) = self.stop_reasons.get(name).filter(is_legitimate) {
+        if let Some(next) = self.unit_replacements.get(name) {
+            WorkloadState::Gone(format!("{name} was replaced by {next}"))
+        } else if let Some(end) = self.stop_reasons.get(name).filter(is_legitimate) {
             WorkloadState::Gone(format!("{name} {}", end.description()))
         } else if now.active == "failed" {
             WorkloadState::Down(
@@ -217,6 +221,9 @@ impl ObservedWorkloads {
         match recorded.unit.as_ref().or(now.unit.as_ref()) {
             Some(unit) if recorded.unit_creates_new => {
                 return WorkloadState::Gone(format!("{text}; {unit} creates a new container"));
+            }
+            Some(unit) if self.unit_replacements.contains_key(unit) => {
+                return WorkloadState::Gone(format!("{text}; {unit} was replaced"));
             }
             Some(unit) => return WorkloadState::Broken(format!("{text}; {unit} runs it")),
             None => {}

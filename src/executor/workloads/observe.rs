@@ -8,7 +8,7 @@ use lockkeeper_core::{
     error::chain,
     glob::any_matches,
     workloads::{
-        nameless,
+        instances, nameless,
         record::{RecordedContainer, Units, WorkloadRecord},
         successor::find_successors,
         workload_state::ObservedWorkloads,
@@ -32,6 +32,7 @@ pub(crate) async fn observe_workloads(
         start_errors: context.start_errors(),
         ..ObservedWorkloads::default()
     };
+    observed.unit_replacements = find_unit_replacements(context, record, &observed.units).await?;
     let mut clients = BTreeMap::new();
     for (engine, client) in containers::connect_all(&record.engines(), &context.systemd).await {
         match client {
@@ -97,6 +98,25 @@ async fn query_units(
         units.extend(others);
     }
     Ok(units)
+}
+
+/// Maps each recorded template instance that a new instance has replaced to that instance.
+async fn find_unit_replacements(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    units: &Units,
+) -> Result<BTreeMap<String, String>, WorkloadError> {
+    let replaceable = instances::replaceable_instances(record, units);
+    if replaceable.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let patterns: Vec<&str> = replaceable.iter().map(|(_, pattern)| pattern.as_str()).collect();
+    let states = ["active", "activating", "reloading"];
+    let mut names = context.systemd.list_unit_names(&states, &patterns).await?;
+    // Ignored units were removed from the record, so they would look new.
+    names.retain(|name| !any_matches(&context.ignore, name));
+    let running = context.systemd.read_units(&names).await?;
+    Ok(instances::find_instance_successors(record, &replaceable, &running))
 }
 
 /// Returns the recorded units' files that still exist. Mount units are skipped, because one file
