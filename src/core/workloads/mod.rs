@@ -28,6 +28,7 @@ pub mod running_jobs;
 pub mod start_attempts;
 pub mod stop_reason;
 pub mod successor;
+pub mod supervisor;
 pub mod suspect_packages;
 pub mod unit;
 pub mod waves;

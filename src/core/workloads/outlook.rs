@@ -113,6 +113,14 @@ impl RebootOutlook {
         }
     }
 
+    /// Adds a program that runs under Supervisor with `autostart=false`.
+    pub fn add_manual_supervisor_program(&mut self, program: &str) {
+        let ownership = RowOwnership { starter: Some(WorkloadStarter::Nobody), skipped: false };
+        let name = format!("program {program} (supervisor)");
+        let why = "it has autostart=false in Supervisor's configuration".to_owned();
+        self.workloads.push(ownership.build_row(name, (AfterReboot::Lost, why), RestoreMode::No));
+    }
+
     /// Returns a message for each workload that any reboot would lose, and for each other risk.
     pub fn risk_messages(&self) -> impl Iterator<Item = String> {
         let rows = self.workloads.iter().filter(|row| row.at_risk).map(|row| {

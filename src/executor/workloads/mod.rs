@@ -21,6 +21,7 @@ pub(super) mod resurrected;
 mod snapshot;
 pub(super) mod start_containers;
 pub(super) mod stopped_since_record;
+mod supervisor;
 mod user_protocol;
 pub(super) mod users;
 pub(crate) mod verify;

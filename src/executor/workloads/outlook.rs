@@ -12,12 +12,13 @@ use lockkeeper_core::{
         outlook::RebootOutlook,
         record::{Container, WorkloadRecord},
         risk,
+        supervisor::UNIT as SUPERVISOR_UNIT,
     },
 };
 use lockkeeper_host::{boot, clock};
 use lockkeeper_systemd::Systemd;
 
-use super::{checks, users};
+use super::{checks, supervisor, users};
 use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// The timeout for a call to root's user service manager.
@@ -29,6 +30,13 @@ pub(crate) async fn predict_all_workloads(
     context: &ExecutorContext,
 ) -> Result<RebootOutlook, WorkloadError> {
     let mut outlook = predict_own_workloads(context).await?;
+    if outlook.workloads.iter().any(|row| row.name == SUPERVISOR_UNIT) {
+        for program in supervisor::manually_started_programs() {
+            if !any_matches(&context.ignore, &program) {
+                outlook.add_manual_supervisor_program(&program);
+            }
+        }
+    }
     users::predict_users(context, &mut outlook).await?;
     outlook.checks = checks::currently_failing_checks(context).await;
     Ok(outlook)
