@@ -18,6 +18,7 @@ mod output;
 mod plans;
 mod probe;
 mod render;
+mod restart_exemptions;
 mod rollback;
 mod values;
 pub mod windows;

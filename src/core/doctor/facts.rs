@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::updaters::OtherUpdaters;
+use super::{restart_exemptions::RestartExemptions, updaters::OtherUpdaters};
 use crate::{
     cycle::verdict::Verdict,
     fleet::{overview, record::RelayedRecord},
@@ -62,6 +62,8 @@ pub struct MachineFacts {
     /// One message for each workload that any reboot would lose or bring into conflict with
     /// another.
     pub workloads_at_risk: Vec<String>,
+    /// The exemptions of needrestart and `policy-rc.d`, which lockkeeper does not respect.
+    pub restart_exemptions: RestartExemptions,
 }
 
 /// The configured update strategy, reduced to the cases that `doctor` distinguishes.

@@ -4,7 +4,7 @@
 use super::{
     facts::{MachineFacts, StrategyKind},
     finding::{DoctorFinding, healthy, note, trouble, warning},
-    updater_conflicts, verdicts,
+    restart_exemptions, updater_conflicts, verdicts,
 };
 use crate::cycle::failure_reason;
 
@@ -14,6 +14,7 @@ pub(super) fn diagnose(machine: &MachineFacts, store_examined: bool) -> Vec<Doct
     let agent_facts = machine.agent.as_ref().ok();
     let explained = agent_facts.map(|agent| agent.verdicts.as_slice()).unwrap_or_default();
     let halts = agent_facts.filter(|_| !store_examined).map(|agent| agent.halts.as_slice());
+    let is_enabled = matches!(machine.mode, Ok(StrategyKind::Standalone | StrategyKind::Fleet));
     let file_findings = [
         unrunnable_checks_finding(machine),
         unrunnable_hooks_finding(machine),
@@ -36,6 +37,7 @@ pub(super) fn diagnose(machine: &MachineFacts, store_examined: bool) -> Vec<Doct
     .chain(verdicts::outage_finding(explained))
     .chain(verdicts::halt_findings(halts.unwrap_or_default()))
     .chain(updater_conflicts::diagnose(machine))
+    .chain(restart_exemptions::diagnose(&machine.restart_exemptions, is_enabled))
     .chain(check_rollback_coverage(machine))
     .chain(machine.failing_checks.iter().map(failing_check_finding))
     .chain(machine.workloads_at_risk.iter().map(workload_at_risk_finding))

@@ -9,6 +9,7 @@ pub use self::{
         AgedVerdict, AgentFacts, DoctorFacts, MachineFacts, NodeFacts, StoreFacts, StrategyKind,
     },
     finding::{DoctorFinding, Severity, has_trouble},
+    restart_exemptions::{RestartExemption, RestartExemptions},
     updaters::{CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
@@ -19,6 +20,7 @@ mod finding;
 mod lock;
 mod machine;
 pub mod messages;
+mod restart_exemptions;
 mod updater_conflicts;
 pub(crate) mod updaters;
 mod verdicts;
@@ -43,7 +45,7 @@ pub fn diagnose(facts: &DoctorFacts) -> Vec<DoctorFinding> {
 #[cfg(test)]
 mod testing {
     use super::{
-        OtherUpdaters,
+        OtherUpdaters, RestartExemptions,
         facts::{AgentFacts, MachineFacts, StrategyKind},
     };
 
@@ -64,6 +66,7 @@ mod testing {
             kernel_origin_excluded: None,
             without_rollback: Vec::new(),
             workloads_at_risk: Vec::new(),
+            restart_exemptions: RestartExemptions::default(),
         }
     }
 }

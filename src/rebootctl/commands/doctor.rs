@@ -42,7 +42,7 @@ use crate::{
     neighbours,
     output::{OutputFormat, print_json, print_text},
     plans::excluded_kernel_warning,
-    render,
+    render, restart_exemptions,
 };
 
 /// Time limit for reading the fleet's node records.
@@ -130,6 +130,10 @@ async fn local_facts(root: &Path, apt_config: Option<&Path>) -> DoctorFacts {
         agent: status.map(agent_facts),
         workloads_at_risk: outlook.risk_messages().collect(),
         failing_checks: outlook.checks,
+        restart_exemptions: settings
+            .as_ref()
+            .map(|settings| restart_exemptions::find(root, &settings.services))
+            .unwrap_or_default(),
     };
     let store = match on_etcd.filter(|_| machine.credential_denied.is_none()) {
         Some(settings) => Some(configured_store_facts(settings).await),

@@ -21,6 +21,7 @@ use crate::{
     error::CliError,
     migrate::unattended,
     output::{print_json, print_text},
+    restart_exemptions,
 };
 
 /// File name of the generated drop-in. The administrator's drop-ins with higher numbers override
@@ -89,6 +90,7 @@ async fn migrate_options(
     options: &AptOptions,
 ) -> Result<UnattendedMigrationOutput, CliError> {
     let root = &args.config_root;
+    let services = config::load(root)?.settings.services;
     let mut translation = translate(options);
     skip_already_configured(&mut translation, root)?;
     let activity = options.unattended_activity(unattended::detect_installation(root));
@@ -107,6 +109,10 @@ async fn migrate_options(
         document.drop_in = Some(DropIn { file, toml });
     }
     document.left = translation.unmigrated;
+    for exemption in restart_exemptions::find(root, &services).found {
+        let (option, why) = (exemption.file, exemption.advice.to_owned());
+        document.left.push(UnmigratedOption { option, why, blocks: false, key: None });
+    }
     if args.switch_over {
         switch_over(args, &mut document).await;
     }

@@ -10,8 +10,8 @@ use std::{
 use lockkeeper_core::{
     cycle::verdict::{ConcernLevel, VerdictCode},
     doctor::{
-        AgentFacts, DoctorFacts, DoctorFinding, MachineFacts, OtherUpdaters, Severity, StoreFacts,
-        StrategyKind, diagnose, has_trouble,
+        AgentFacts, DoctorFacts, DoctorFinding, MachineFacts, OtherUpdaters, RestartExemptions,
+        Severity, StoreFacts, StrategyKind, diagnose, has_trouble,
     },
     lock::{
         quorum::{
@@ -102,6 +102,7 @@ pub fn healthy_machine(agent: AgentFacts) -> MachineFacts {
         kernel_origin_excluded: None,
         without_rollback: Vec::new(),
         workloads_at_risk: Vec::new(),
+        restart_exemptions: RestartExemptions::default(),
     }
 }
 
