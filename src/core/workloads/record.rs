@@ -78,8 +78,7 @@ pub struct RecordedUnit {
     /// Whether lockkeeper starts the unit again, and whether the node's health depends on it.
     #[serde(default)]
     pub restore: RestoreMode,
-    /// The mechanism that starts the unit after a reboot. `None` in records written by older
-    /// versions.
+    /// The mechanism that starts the unit after a reboot. `None` in records of older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starter: Option<WorkloadStarter>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -71,7 +71,7 @@ impl SupervisorConfig {
     /// Returns the programs with `autostart=false` that have a process in `running`.
     #[must_use]
     pub fn manually_started_programs(&self, running: &[SupervisedProcess]) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut found: Vec<&str> = Vec::new();
         for process in running {
             // In a group, the process name may fit several programs. If one of them starts by
             // itself, the process may be that program's.
