@@ -300,7 +300,8 @@ interface! {
     /// running.
     fn running_script() -> Json<Option<ScriptSample>>;
     /// Returns why the current selection rules or the plan's release forbid installing `plan`. If
-    /// `plan` is empty, returns why the state of the image slots forbids a reboot.
+    /// `plan` is empty, returns why the state of the image slots forbids a reboot. Otherwise
+    /// returns the failing configuration tests of the services that the plan or reboot would stop.
     fn against(plan: &str) -> Json<Option<String>>;
     /// Reports any running package manager, and any half-installed packages.
     fn unfinished() -> Json<UnfinishedPackages>;

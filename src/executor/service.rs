@@ -15,7 +15,7 @@ use lockkeeper_api::{
 use lockkeeper_core::{
     channel::{pacing::PacerResponse, release_state::NodeReleaseState},
     container_images::{pull, recreate::CycleState},
-    cycle::{hook::HookPoint, progress::Progress},
+    cycle::{config_test::failure_verdicts, hook::HookPoint, progress::Progress},
     packages::{
         canary::SoakedVersions,
         denied::{Denials, DenialsToLift},
@@ -29,10 +29,7 @@ use lockkeeper_core::{
     },
 };
 use lockkeeper_host::{clock, command::own_executable, node};
-use lockkeeper_images::{
-    image_plan::{self, ImagePlan},
-    storage::is_on_trial,
-};
+use lockkeeper_images::{image_plan::ImagePlan, storage::is_on_trial};
 use lockkeeper_packages::{
     ExpectedPlanState, plans::Direction, progress, running_script, snapshot,
 };
@@ -54,7 +51,7 @@ use super::{
         unfinished,
     },
     reboot::{evidence, request, soft, stale},
-    workloads::{outlook, record, record_file, restore, verify},
+    workloads::{config_test, outlook, record, record_file, restore, verify},
 };
 use crate::image_arrival as arrival;
 
@@ -98,6 +95,8 @@ impl ExecutorMethods for AuthorizedCall {
                 report.release =
                     Some(or_failed(following.into_report(places, report.plan.as_ref()))?);
             }
+            let failures = config_test::failing_tests(&self.context).await;
+            report.notes.extend(failure_verdicts(&failures));
             let stale = stale::stale_report(&self.context).await;
             let way = soft::predict_reboot_method(&self.context, &report.reboot, &stale).await;
             report.reboot =
@@ -217,10 +216,13 @@ impl ExecutorMethods for AuthorizedCall {
     async fn against(&self, plan: &str) -> Result<Json<Option<String>>, Error> {
         json_reply(&match parse_optional_plan_id(plan)? {
             Some(plan) => {
-                apply::find_plan_blocker(&self.context, &plan).await?.map(|why| why.to_string())
+                let blocker = apply::find_plan_blocker(&self.context, &plan).await?;
+                match blocker.map(|why| why.to_string()) {
+                    None => config_test::find_plan_refusal(&self.context, &plan).await,
+                    refusal => refusal,
+                }
             }
-            None => or_failed(image_plan::reboot_blocker(&self.context.layout))?
-                .map(|why| why.to_string()),
+            None => or_failed(request::find_reboot_refusal(&self.context).await)?,
         })
     }
 

@@ -7,7 +7,7 @@ use lockkeeper_config::settings::{
     CanarySettings, ChannelSettings, DownloadSettings, MeteredPolicy,
 };
 use lockkeeper_core::{
-    cycle::{event::EffectOutcome, hook::HookPoint},
+    cycle::{config_test::ConfigTestScope, event::EffectOutcome, hook::HookPoint},
     error::chain,
     lock::semaphore::GroupViews,
     packages::{plan::PlanId, stalled::ScriptWatch},
@@ -63,6 +63,8 @@ pub(super) struct EffectContext {
     pub(super) pull_lock: Arc<Mutex<()>>,
     /// The description of the current cycle that is passed to hooks.
     pub(super) cycle: HookCycleInfo,
+    /// The services whose failing configuration test blocks the current job.
+    pub(super) config_test_scope: ConfigTestScope,
     /// How long a maintainer script may be idle before it is reported (`packages.stalled_after`).
     pub(super) stalled_after: Duration,
     /// The groups this node is in.

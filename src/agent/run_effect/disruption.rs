@@ -11,6 +11,7 @@ use lockkeeper_config::settings::{BatteryPolicy, BlockerSettings, LoggedInUsersP
 use lockkeeper_core::{
     cycle::{
         blocker::{self, Blocker, BlockerKind},
+        config_test::{self, ConfigTestScope},
         event::EffectOutcome,
         gate,
         hook::HookPoint,
@@ -186,14 +187,47 @@ async fn check_executor_refusal(context: &EffectContext, job: &Job) -> Blocker {
             return Ok(rollback::find_refusal(&preview, plan).map(|why| why.to_string()));
         }
         let executor = context.executor().await?;
-        parse_response(&call_with_timeout(QUICK_CALL_TIMEOUT, executor.against(plan)).await?)
+        let refusal = query_refusal(&executor, plan).await?;
+        if refusal.is_none() && !plan.is_empty() {
+            return find_config_test_refusal(context, &executor).await;
+        }
+        Ok(refusal)
     };
     let evidence = match query.await {
         Ok(None) => Evidence::No,
+        // The plan stays staged, so that it can start as soon as the configuration is fixed.
+        Ok(Some(why)) if config_test::is_refusal(&why) => {
+            let evidence = match context.config_test_scope {
+                ConfigTestScope::Exempt => Evidence::No,
+                ConfigTestScope::Plan | ConfigTestScope::Reboot => {
+                    Evidence::Yes { reasons: vec![why] }
+                }
+            };
+            return Blocker::new(BlockerKind::ConfigTest, evidence);
+        }
         Ok(Some(why)) => Evidence::Yes { reasons: vec![why] },
         Err(error) => Evidence::Unknown { why: chain(&error) },
     };
     Blocker::new(kind, evidence)
+}
+
+/// Returns the executor's reason against `plan`, or against a reboot if `plan` is empty.
+async fn query_refusal(
+    executor: &ExecutorProxy<'_>,
+    plan: &str,
+) -> Result<Option<String>, CallError> {
+    parse_response(&call_with_timeout(QUICK_CALL_TIMEOUT, executor.against(plan)).await?)
+}
+
+/// Returns the failing configuration tests that forbid the job's reboot, if it is to reboot.
+async fn find_config_test_refusal(
+    context: &EffectContext,
+    executor: &ExecutorProxy<'_>,
+) -> Result<Option<String>, CallError> {
+    if context.config_test_scope != ConfigTestScope::Reboot {
+        return Ok(None);
+    }
+    Ok(query_refusal(executor, "").await?.filter(|why| config_test::is_refusal(why)))
 }
 
 /// Asks the executor for running work that a disruption would interrupt. An executor from before an
@@ -338,6 +372,9 @@ pub(super) async fn reboot(
     let executor = context.executor().await?;
     if let Some(outcome) = check_still_starting(&executor).await? {
         return Ok(outcome);
+    }
+    if let Some(why) = find_config_test_refusal(&context, &executor).await? {
+        return Ok(EffectOutcome::RebootRefused(why));
     }
     if let Some(why) = context.run_hooks(HookPoint::PreReboot).await? {
         return Ok(EffectOutcome::HookFailed(why));

@@ -11,6 +11,7 @@ use lockkeeper_api::{
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
     cycle::{
+        config_test::ConfigTestScope,
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event},
         failure_reason, gate,
@@ -146,6 +147,7 @@ impl EffectRunner {
             should_pull: !settings.containers.pull_patterns().is_empty(),
             pull_lock: Arc::clone(&self.pull_lock),
             cycle: hooks::cycle_info(state),
+            config_test_scope: ConfigTestScope::from_state(state),
             stalled_after: settings.packages.stalled_after,
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),

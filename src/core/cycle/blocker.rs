@@ -44,6 +44,8 @@ pub enum BlockerKind {
     /// Packages were changed moments ago, and more changes may follow. Ignored for reboots that an
     /// administrator requested.
     PackagesChanged,
+    /// The cycle would stop a service whose configuration test fails.
+    ConfigTest,
 }
 
 impl BlockerKind {
@@ -60,6 +62,7 @@ impl BlockerKind {
             Self::Rollback => {
                 Verdict::new(VerdictCode::RollbackRefused, format!("cannot roll back: {text}"))
             }
+            Self::ConfigTest => Verdict::new(VerdictCode::ConfigTestFailed, text),
             Self::Clock => Verdict::new(VerdictCode::ClockUnset, text),
             Self::Trial => Verdict::new(VerdictCode::ImageTried, text),
             Self::Power => Verdict::new(VerdictCode::OnBattery, format!("on battery: {text}")),
@@ -87,6 +90,7 @@ impl BlockerKind {
             Self::Work => "whether jobs or deployments are running",
             Self::Plan => "whether the staged update can be installed",
             Self::Rollback => "whether the update can be rolled back",
+            Self::ConfigTest => "whether all services could start again",
             Self::Clock => "whether the clock is synchronised",
             Self::Trial => "whether an image is being tried manually",
             Self::Power => "whether the machine runs on battery",
@@ -210,6 +214,7 @@ mod tests {
             (BlockerKind::Power, yes(), Err("on-battery".to_owned())),
             (BlockerKind::Plan, yes(), Err("plan-refused".to_owned())),
             (BlockerKind::Trial, yes(), Err("image-tried".to_owned())),
+            (BlockerKind::ConfigTest, yes(), Err("config-test-failed".to_owned())),
             (BlockerKind::Work, yes(), Err("at-work".to_owned())),
         ] {
             assert_eq!(code(true, &[Blocker::new(kind, evidence)]), expected, "{kind:?}");

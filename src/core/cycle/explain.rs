@@ -45,7 +45,8 @@ impl Explanation {
             || (note.has_code(VerdictCode::SourceSilent) && up_to_date)
         {
             self.verdict = note;
-        } else {
+        } else if !(note.has_code(VerdictCode::ConfigTestFailed) && note.code == self.verdict.code)
+        {
             self.also.push(note);
         }
     }
@@ -387,6 +388,8 @@ fn last_attempt_verdict(state: &State, policy: &Policy, now: Now) -> Option<Verd
     let hold_off_expired =
         *until <= now.mono && matches!(state.phase, Phase::Steady | Phase::Probing { .. });
     let matters = why.known_code().is_none_or(|word| word.concern() != ConcernLevel::None)
+        // Every check reports failing configuration tests, and notices when they pass again.
+        && !why.has_code(VerdictCode::ConfigTestFailed)
         && !state.refused.as_ref().is_some_and(|refused| why.text.contains(&refused.why))
         && gate::pending_job(state, policy).is_some();
     let text = format!("the last attempt was aborted: {}", why.text);

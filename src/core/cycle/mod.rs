@@ -4,6 +4,7 @@
 pub mod adopt;
 pub mod blocker;
 pub mod command;
+pub mod config_test;
 pub mod effect;
 pub mod event;
 pub mod explain;

@@ -69,6 +69,7 @@ verdict_codes! {
     DiskFull = "disk-full", NeedsAction;
     SourceSilent = "source-silent", Transient;
     NoRoom = "no-room", NeedsAction;
+    ConfigTestFailed = "config-test-failed", NeedsAction;
     PackagesBroken = "packages-broken", Warning;
     NewRelease = "new-release", NeedsAction;
     RebootUnknown = "reboot-unknown", NeedsAction;

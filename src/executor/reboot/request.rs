@@ -3,17 +3,22 @@
 
 use lockkeeper_api::executor::RebootReport;
 use lockkeeper_boot::kexec::replaces_all_reboots;
-use lockkeeper_core::{error::chain, reboot::reboot_kind::RebootKind};
+use lockkeeper_core::{
+    cycle::config_test::describe_refusal, error::chain, reboot::reboot_kind::RebootKind,
+};
 use lockkeeper_images::image_plan;
 use lockkeeper_systemd::login::LogindRebootResponse;
 use tracing::{info, warn};
 
 use super::{
-    kexec,
+    evidence, kexec,
     soft::{self, RebootRequester},
 };
 use crate::{
-    context::ExecutorContext, error::WorkloadError, packages::unfinished, workloads::record,
+    context::ExecutorContext,
+    error::WorkloadError,
+    packages::unfinished,
+    workloads::{config_test, record},
 };
 
 /// Requests a reboot from logind if `boot_id` is still the current boot, so that a delayed or
@@ -46,6 +51,22 @@ pub async fn reboot(
             RebootReport::Refused { reason }
         }
     })
+}
+
+/// Returns why a cycle should not reboot: an image is on trial, or a service would not start again.
+/// [`reboot`] does not enforce the latter, because only the agent knows whether it is rolling back.
+pub(crate) async fn find_reboot_refusal(
+    context: &ExecutorContext,
+) -> Result<Option<String>, WorkloadError> {
+    if let Some(why) = image_plan::reboot_blocker(&context.layout).map_err(WorkloadError::Slots)? {
+        return Ok(Some(why.to_string()));
+    }
+    let failures = config_test::failing_tests(context).await;
+    // The tests say nothing about the system that a rollback returns to.
+    if failures.is_empty() || evidence::next_boot_switches_root(&context.layout).await {
+        return Ok(None);
+    }
+    Ok(describe_refusal(&failures))
 }
 
 /// Returns a refusal if a package installation is running or incomplete. This was checked before

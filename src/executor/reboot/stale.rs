@@ -16,7 +16,11 @@ use lockkeeper_stale::{self as stale, restarted};
 use lockkeeper_systemd::jobs::JobOutcome;
 use tracing::{info, warn};
 
-use crate::{context::ExecutorContext, error::WorkloadError, workloads::record_file};
+use crate::{
+    context::ExecutorContext,
+    error::WorkloadError,
+    workloads::{config_test, record_file},
+};
 
 /// The total time allowed for restarting all stale services.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
@@ -39,7 +43,16 @@ async fn scan_stale_services(
         ignore: context.ignore.clone(),
     };
     let already_restarted = restarted::read(&context.restarted_file)?;
-    Ok(stale::check_stale_processes(&context.systemd, &rules, &already_restarted).await?)
+    let (mut report, facts) =
+        stale::check_stale_processes(&context.systemd, &rules, &already_restarted).await?;
+    let to_stop: Vec<String> = report
+        .units_with_action(StaleAction::Restart)
+        .chain(report.units_with_action(StaleAction::Reboot))
+        .map(str::to_owned)
+        .collect();
+    let failures = config_test::failing_tests_among(context, &to_stop).await;
+    report.leave_misconfigured(&failures);
+    Ok((report, facts))
 }
 
 /// Determines whether a reboot is needed because a stale service cannot be restarted. A failed or

@@ -107,6 +107,14 @@ pub struct ScriptFailure {
     last_lines: String,
 }
 
+impl ScriptFailure {
+    /// Returns the script's last lines, or how it ended if it printed nothing.
+    #[must_use]
+    pub fn into_message(self) -> String {
+        if self.last_lines.is_empty() { format!("it {}", self.exit) } else { self.last_lines }
+    }
+}
+
 impl ScriptResult {
     /// Returns how the script failed, or `None` if it succeeded.
     #[must_use]

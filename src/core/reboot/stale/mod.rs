@@ -149,6 +149,17 @@ impl StaleReport {
         self.units.iter().filter(move |unit| unit.action == action).map(|unit| unit.name.as_str())
     }
 
+    /// Leaves the units in `failures` running, because they would not start again. `failures` has
+    /// the output of each failing configuration test, by unit.
+    pub fn leave_misconfigured(&mut self, failures: &BTreeMap<String, String>) {
+        for unit in &mut self.units {
+            if let Some(output) = failures.get(&unit.name) {
+                unit.action = StaleAction::Leave;
+                unit.why = format!("its configuration test fails: {output}");
+            }
+        }
+    }
+
     /// Returns one reboot reason for each unit that needs a reboot. The sentences must be stable,
     /// because unchanged reasons are how the agent detects that a reboot did not help.
     #[must_use]
@@ -312,6 +323,20 @@ mod tests {
             by_reboot: patterns(&["mail.service"]),
             ignore: patterns(&["scratch.service"]),
         }
+    }
+
+    #[test]
+    fn misconfigured_service_is_neither_restarted_nor_a_reason_to_reboot() {
+        let names = ["mail.service", "other.service", "web.service"];
+        let stale = names.map(|name| process(7, Some(name), "/lib/a")).to_vec();
+        let facts = names.map(|name| (name.to_owned(), loaded_service())).into();
+        let scan = StaleScan { stale, ..StaleScan::default() };
+        let mut report = classify_stale_units(&scan, &facts, &rules(), &[]);
+        let failures = [names[0], names[2]].map(|name| (name.to_owned(), "no key".to_owned()));
+        report.leave_misconfigured(&failures.into());
+        assert!(report.reboot_reasons().is_empty());
+        assert_eq!(report.units_with_action(StaleAction::Restart).collect::<Vec<_>>(), [names[1]]);
+        assert_eq!(report.units[2].why, "its configuration test fails: no key");
     }
 
     fn loaded_service() -> RestartFacts {

@@ -1,0 +1,188 @@
+//! Decides which cycles a failing configuration test blocks, such as `nginx -t`. Such a service
+//! still runs, but would not start again after a restart or a reboot.
+
+use std::collections::BTreeMap;
+
+use super::{
+    gate,
+    state::{Job, Phase, State},
+    verdict::{Verdict, VerdictCode},
+};
+use crate::{
+    glob::any_matches,
+    packages::plan::{PackageChange, Plan},
+};
+
+/// The agent recognises the executor's refusal by this prefix, so it must not change.
+const FAILURE_PREFIX: &str = "the configuration test of ";
+
+/// The output of each failing configuration test, by unit.
+pub type ConfigTestFailures = BTreeMap<String, String>;
+
+/// The services whose failing configuration test blocks a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfigTestScope {
+    /// None: the job may be the repair, or the rollback of the update that broke the test.
+    Exempt,
+    /// Those whose packages the job's plan changes.
+    Plan,
+    /// All, because the job is expected to reboot.
+    Reboot,
+}
+
+impl ConfigTestScope {
+    /// Returns the scope for the job of the current phase.
+    #[must_use]
+    pub fn from_state(state: &State) -> Self {
+        let Some(job) = state.phase.job() else { return Self::Exempt };
+        let staged = state.staged.as_ref().map(|staged| &staged.plan);
+        let plan = staged.filter(|plan| job.plan.as_ref() == Some(&plan.id));
+        // A package repair is useful even if the reboot after it is refused.
+        let reboot_due = matches!(state.phase, Phase::Rebooting { .. })
+            || (gate::pending_reboot(state).is_some() && !gate::needs_repair_step(state, job));
+        Self::for_job(job, plan, reboot_due)
+    }
+
+    fn for_job(job: &Job, plan: Option<&Plan>, reboot_due: bool) -> Self {
+        let rolls_back = job.is_rollback() || job.rollback_result.is_some();
+        let plan_reboots =
+            plan.is_some_and(|plan| plan.packages.iter().any(PackageChange::likely_needs_reboot));
+        if rolls_back || job.recovers_from.is_some() || job.caller().is_some() {
+            Self::Exempt
+        } else if reboot_due || plan_reboots || job.always_reboot || job.at_boot {
+            Self::Reboot
+        } else if job.plan.is_some() {
+            Self::Plan
+        } else {
+            Self::Exempt
+        }
+    }
+}
+
+/// Returns whether the test of `unit` is due: the unit or its socket is in `active`, and neither
+/// `workloads.ignore` nor `verify.ignore` exempts it.
+#[must_use]
+pub fn is_test_due(
+    unit: &str,
+    active: &[String],
+    workloads_ignore: &[String],
+    verify_ignore: &[String],
+) -> bool {
+    activating_units(unit).iter().any(|name| active.contains(name))
+        && !any_matches(workloads_ignore, unit)
+        && !any_matches(verify_ignore, &format!("config {unit}"))
+}
+
+/// Returns `unit` and, for a service, the socket unit that starts it on demand.
+#[must_use]
+pub fn activating_units(unit: &str) -> Vec<String> {
+    let socket = unit.strip_suffix(".service").map(|stem| format!("{stem}.socket"));
+    std::iter::once(unit.to_owned()).chain(socket).collect()
+}
+
+/// Returns whether `plan` upgrades or removes one of `packages`. Their maintainer scripts restart
+/// or stop the service.
+#[must_use]
+pub fn plan_changes_any(plan: &Plan, packages: &[String]) -> bool {
+    plan.packages.iter().any(|package| packages.contains(&package.name))
+        || plan.removes.iter().any(|package| packages.contains(&package.name))
+}
+
+/// Returns a verdict for each failing test.
+pub fn failure_verdicts(failures: &ConfigTestFailures) -> impl Iterator<Item = Verdict> {
+    failures.iter().map(|(unit, output)| {
+        let text = format!(
+            "{FAILURE_PREFIX}{unit} fails: {output}; the service would not start again, so its \
+             restart, its updates and reboots wait: fix the configuration, or add \
+             \"config {unit}\" to verify.ignore"
+        );
+        Verdict::new(VerdictCode::ConfigTestFailed, text)
+    })
+}
+
+/// Returns the executor's reason for refusing a plan or a reboot, or `None` if no test fails.
+#[must_use]
+pub fn describe_refusal(failures: &ConfigTestFailures) -> Option<String> {
+    let texts: Vec<String> = failure_verdicts(failures).map(|verdict| verdict.text).collect();
+    (!texts.is_empty()).then(|| texts.join("; "))
+}
+
+/// Returns whether the executor's `reason` comes from [`describe_refusal`].
+#[must_use]
+pub fn is_refusal(reason: &str) -> bool {
+    reason.starts_with(FAILURE_PREFIX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        cycle::{
+            command::CommandCaller,
+            state::{FailedCycle, FailureCause, JobPurpose, RollbackResult},
+        },
+        packages::plan::testing::plan,
+    };
+
+    fn strings(names: &[&str]) -> Vec<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn reboots_are_blocked_but_rollbacks_recoveries_and_commands_are_not() {
+        let (tool, libc) = (plan(&["curl"]), plan(&["libc6"]));
+        let update = || Job { plan: Some(tool.id.clone()), ..Job::default() };
+        let (cause, reason) = (FailureCause::Health, String::new);
+        let rolled_back = RollbackResult { cause, reason: reason(), complete: true, halted: true };
+        let failed = Box::new(FailedCycle { job: update(), cause, reason: reason() });
+        let command = JobPurpose::Command(CommandCaller("admin".to_owned()));
+        let scope = ConfigTestScope::for_job;
+        assert_eq!(scope(&update(), Some(&tool), false), ConfigTestScope::Plan);
+        assert_eq!(scope(&Job::default(), None, false), ConfigTestScope::Exempt, "a repair");
+        for (job, staged, reboot_due) in [
+            (update(), Some(&tool), true),
+            (update(), Some(&libc), false),
+            (Job { at_boot: true, ..update() }, Some(&tool), false),
+            (Job { always_reboot: true, ..update() }, Some(&tool), false),
+            (Job::default(), None, true),
+        ] {
+            assert_eq!(scope(&job, staged, reboot_due), ConfigTestScope::Reboot, "{job:?}");
+        }
+        for job in [
+            Job { purpose: JobPurpose::Rollback, ..update() },
+            Job { rollback_result: Some(rolled_back), ..update() },
+            Job { recovers_from: Some(failed), ..update() },
+            Job { purpose: command, ..Job::default() },
+        ] {
+            assert_eq!(scope(&job, Some(&libc), true), ConfigTestScope::Exempt, "{job:?}");
+        }
+    }
+
+    #[test]
+    fn test_is_due_while_its_unit_or_socket_is_active_and_not_ignored() {
+        let due = |active: &[&str], workloads: &[&str], verify: &[&str]| {
+            is_test_due("ssh.service", &strings(active), &strings(workloads), &strings(verify))
+        };
+        assert!(due(&["ssh.service"], &[], &["ssh 22"]));
+        assert!(due(&["ssh.socket"], &[], &[]));
+        assert!(!due(&["nginx.service"], &[], &[]));
+        assert!(!due(&["ssh.service"], &["ssh*"], &[]));
+        assert!(!due(&["ssh.service"], &[], &["config *"]));
+    }
+
+    #[test]
+    fn only_a_plan_with_the_package_of_the_service_changes_it() {
+        let owners = strings(&["nginx", "nginx-common"]);
+        assert!(plan_changes_any(&plan(&["curl", "nginx"]), &owners));
+        assert!(!plan_changes_any(&plan(&["curl"]), &owners));
+    }
+
+    #[test]
+    fn refusal_is_recognised_and_quotes_the_program() {
+        assert_eq!(describe_refusal(&ConfigTestFailures::new()), None);
+        let failures = [("nginx.service".to_owned(), "no certificate".to_owned())].into();
+        let reason = describe_refusal(&failures).unwrap();
+        assert!(is_refusal(&reason) && reason.contains("nginx.service fails: no certificate"));
+        assert!(!is_refusal("the configuration cannot be read"));
+    }
+}

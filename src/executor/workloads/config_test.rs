@@ -1,0 +1,149 @@
+//! Runs the programs in `config-tests.d`, which tell whether a running service could start again.
+//! Each program is named after its unit.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
+use lockkeeper_core::{
+    cycle::config_test::{self, ConfigTestFailures},
+    error::chain,
+    packages::plan::PlanId,
+    workloads::suspect_packages,
+};
+use lockkeeper_packages::{package_manager, plans};
+use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptExit, ScriptSpec};
+use tokio::sync::Mutex;
+use tracing::warn;
+
+use crate::context::ExecutorContext;
+
+/// Well below the two minutes that the agent waits for `Against`.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Held while tests run, because each test has a fixed unit name.
+static TEST_LOCK: Mutex<()> = Mutex::const_new(());
+
+/// Runs the tests of all active units that are not ignored. An error holds the last lines of the
+/// program's output. A test without a result, for example after a timeout, is logged and omitted.
+pub(crate) async fn run_config_tests(
+    context: &ExecutorContext,
+) -> BTreeMap<String, Result<(), String>> {
+    run_tests(context, find_tests(context)).await
+}
+
+/// Runs all tests that are due, and returns those that fail.
+pub(crate) async fn failing_tests(context: &ExecutorContext) -> ConfigTestFailures {
+    keep_failures(run_config_tests(context).await)
+}
+
+/// Like [`failing_tests`], but runs only the tests of `units`.
+pub(crate) async fn failing_tests_among(
+    context: &ExecutorContext,
+    units: &[String],
+) -> ConfigTestFailures {
+    let mut tests = find_tests(context);
+    tests.retain(|test| units.contains(&test.name));
+    keep_failures(run_tests(context, tests).await)
+}
+
+/// Returns a refusal if the plan would restart a service whose test fails.
+pub(crate) async fn find_plan_refusal(context: &ExecutorContext, id: &PlanId) -> Option<String> {
+    let mut affected = ConfigTestFailures::new();
+    for (unit, output) in failing_tests(context).await {
+        let changes = plan_changes_unit(context, id, &unit).await.unwrap_or_else(|why| {
+            warn!("cannot determine whether the update restarts {unit}, assuming so: {why}");
+            true
+        });
+        if changes {
+            affected.insert(unit, output);
+        }
+    }
+    config_test::describe_refusal(&affected)
+}
+
+/// Returns whether the plan has a package that owns the unit's file or one of its programs.
+async fn plan_changes_unit(
+    context: &ExecutorContext,
+    id: &PlanId,
+    unit: &str,
+) -> Result<bool, String> {
+    let plan = plans::load(&context.layout, id).map_err(|error| chain(&error))?;
+    let names = [unit.to_owned()];
+    let units = context.systemd.read_units(&names).await.map_err(|error| chain(&error))?;
+    let files = suspect_packages::files_used_by_units(&units);
+    if files.is_empty() {
+        return Ok(false);
+    }
+    let manager = package_manager::detect(&context.layout).map_err(|error| chain(&error))?;
+    let owners = manager.file_owners(&files).await.map_err(|error| chain(&error))?;
+    Ok(owners.values().any(|packages| config_test::plan_changes_any(&plan, packages)))
+}
+
+fn find_tests(context: &ExecutorContext) -> Vec<ScriptEntry> {
+    scripts::find_scripts(&context.config_root, &scripts::search_dirs("config-tests.d"))
+}
+
+fn keep_failures(results: BTreeMap<String, Result<(), String>>) -> ConfigTestFailures {
+    results.into_iter().filter_map(|(unit, result)| Some((unit, result.err()?))).collect()
+}
+
+async fn run_tests(
+    context: &ExecutorContext,
+    mut tests: Vec<ScriptEntry>,
+) -> BTreeMap<String, Result<(), String>> {
+    if tests.is_empty() {
+        return BTreeMap::new();
+    }
+    let _guard = TEST_LOCK.lock().await;
+    let names: Vec<String> =
+        tests.iter().flat_map(|test| config_test::activating_units(&test.name)).collect();
+    let patterns: Vec<&str> = names.iter().map(String::as_str).collect();
+    let active = match context.systemd.list_unit_names(&["active", "reloading"], &patterns).await {
+        Ok(active) => active,
+        Err(error) => {
+            warn!("cannot run the configuration tests: {}", chain(&error));
+            return BTreeMap::new();
+        }
+    };
+    tests.retain(|test| {
+        config_test::is_test_due(&test.name, &active, &context.ignore, &context.verify.ignore)
+    });
+    let mut runs = Vec::new();
+    for test in tests {
+        runs.push(run_test(context, test));
+    }
+    join_all(runs).await.into_iter().flatten().collect()
+}
+
+async fn run_test(
+    context: &ExecutorContext,
+    test: ScriptEntry,
+) -> Option<(String, Result<(), String>)> {
+    let ScriptEntry { name, program, .. } = test;
+    let program = match program {
+        Ok(program) => program,
+        Err(why) => return Some((name, Err(format!("the test cannot be run: {why}")))),
+    };
+    let unit = format!("lockkeeper-config-test-{}.service", name.trim_end_matches(".service"));
+    let description = format!("lockkeeper: configuration test of {name}");
+    let spec = ScriptSpec {
+        unit: &unit,
+        description: &description,
+        program: &program,
+        arguments: &[],
+        environment: &[],
+        input: &[],
+        limit: TEST_TIMEOUT,
+    };
+    let why = match scripts::run(context.systemd.bus(), &spec).await {
+        Ok(ended) if matches!(ended.exit, ScriptExit::TimedOut(_) | ScriptExit::Stopped) => {
+            ended.exit.to_string()
+        }
+        Ok(ended) => {
+            return Some((name, ended.failure().map_or(Ok(()), |why| Err(why.into_message()))));
+        }
+        Err(error) => format!("cannot be run: {}", chain(&error)),
+    };
+    warn!("the configuration test of {name} {why}; continuing without its result");
+    None
+}
