@@ -53,10 +53,20 @@ SERVER = f"""{WEB_SERVER}
     bind9-dnsutils cron git gnupg iputils-ping less locales logrotate man-db nftables postgresql python3 rsync rsyslog sudo
     udev vim wget xz-utils
 """
+SSH_SERVER = """
+    apt busybox-static dbus gpgv iproute2 libpam-systemd netbase nftables nginx openssh-server openssl procps supervisor
+    systemd systemd-sysv tzdata
+"""
+DOCKER_HOST = """
+    apt busybox-static ca-certificates dbus docker.io fuse-overlayfs gpgv iproute2 libpam-systemd netbase nftables procps
+    systemd systemd-sysv tzdata
+"""
 CENSUS = re.sub("#.*", "", (Path(__file__).parents[1] / "census.txt").read_text(encoding="ascii"))
 # These are built without the archives for updates and security, so that Debian has real updates for them.
 OUTDATED = {
     "web-server": ("bookworm", WEB_SERVER),
+    "ssh-server": ("bookworm", SSH_SERVER),
+    "docker-host": ("bookworm", DOCKER_HOST),
     "server-12": ("bookworm", SERVER),
     "server-13": ("trixie", SERVER),
     "census": ("bookworm", CENSUS),

@@ -57,13 +57,13 @@ class Net:
         """Lets go of the namespace (the run's sweep removes its name)."""
         os.close(self._fd)
 
-    def socket(self) -> socket.socket:
-        """A TCP socket inside the namespace."""
+    def socket(self, kind: int = socket.SOCK_STREAM) -> socket.socket:
+        """A socket inside the namespace, by default for TCP."""
         home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         try:
             _setns(self._fd)
             try:
-                return socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+                return socket.socket(socket.AF_INET, kind)
             finally:
                 _setns(home)
         finally:

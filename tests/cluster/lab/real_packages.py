@@ -135,6 +135,27 @@ class RealPackages:
         return host.command("apt-get", "-q", *settings, *args, cwd=cwd, timeout=1800).stdout
 
 
+def with_fault(deb: Deb, program: str, fault: str, directory: Path) -> Path:
+    """A copy of the package in `directory`, whose `program` runs the shell commands `fault` before it does its work."""
+    real = f"/usr/lib/lab-real/{Path(program).name}"
+    result = directory / deb.file.name
+    with tempfile.TemporaryDirectory(dir=directory) as work:
+        tree = Path(work, "tree")
+        host.command("dpkg-deb", "--raw-extract", deb.file, tree)
+        wrapper, moved = Path(f"{tree}{program}"), Path(f"{tree}{real}")
+        moved.parent.mkdir(parents=True)
+        wrapper.rename(moved)
+        # sshd executes its argv[0] again for each connection.
+        wrapper.write_text(f'#!/bin/bash\n{fault}\nexec -a {program} {real} "$@"\n', encoding="utf-8")
+        wrapper.chmod(0o755)
+        digests = tree / "DEBIAN/md5sums"
+        digest = hashlib.md5(wrapper.read_bytes()).hexdigest()
+        listed = digests.read_text(encoding="utf-8").replace(f"  {program[1:]}\n", f"  {real[1:]}\n")
+        digests.write_text(f"{listed}{digest}  {program[1:]}\n", encoding="utf-8")
+        host.command("dpkg-deb", "--nocheck", "-Zzstd", "-z1", "--build", tree, result)
+    return result
+
+
 @contextlib.contextmanager
 def _created_once(directory: Path) -> Iterator[Path | None]:
     """Yields a directory to fill, which then gets this name; or `None` if it exists already."""

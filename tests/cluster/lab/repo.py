@@ -140,6 +140,15 @@ class Repo:
             _write(tree / "DEBIAN" / script, f"#!/bin/sh\nset -e\n{body}\n", 0o755)
         command("dpkg-deb", "--root-owner-group", "--build", tree, self._tree / "pool")
 
+    def configuration(self, name: str, version: str, files: dict[str, str], postinst: str = "") -> None:
+        """Makes a package of these text files, with those in /etc as conffiles. `postinst` runs when it is configured."""
+        tree = self._dir / "build" / f"{name}-{version}"
+        for path, text in files.items():
+            _write(tree / path.lstrip("/"), text)
+        if conffiles := [path for path in files if path.startswith("/etc/")]:
+            _write(tree / "DEBIAN/conffiles", "".join(f"{path}\n" for path in conffiles))
+        self.custom(name, version, postinst=f'[ "$1" = configure ] || exit 0\n{postinst}')
+
     def add(self, deb: Path) -> None:
         """Takes in a ready-made package; `publish` offers it."""
         shutil.copy(deb, self._tree / "pool" / deb.name)

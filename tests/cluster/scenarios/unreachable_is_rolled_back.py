@@ -1,0 +1,167 @@
+"""An update after which sshd or nginx runs but no longer serves is rolled back, and a login from outside works again. A
+plainly failed service does not wait for the timeout, and reasons name the cause. An nginx that could not start again is
+neither restarted nor rebooted.
+"""
+
+import time
+
+from lab.cases import quick
+from lab.fleet import Lab, on
+from lab.repo import SERVICE_UNIT, START_SERVICE, Kind
+from lab.ssh_server import SshServer
+from lab.wait import PATIENCE, always, until
+
+SITE, API, WORKER, APP, KERNEL = "lab-site", "lab-api", "lab-worker", "lab-app", "lab-kernel"
+SITE_PORT, API_PORT = 8088, 8090
+# The listener starts and passes `sshd -t`. Only the process for a connection fails.
+DROPS_CONNECTIONS = 'case " $* " in *" -R "*) exit 255 ;; esac'
+SUPERVISED = "[program:night-import]\ncommand=/usr/bin/sleep infinity\nautostart=false\nstartsecs=0\n"
+CERTIFICATE = "/etc/ssl/shop.pem"
+ENABLE_TLS = f"""
+openssl req -x509 -newkey ed25519 -nodes -subj /CN=shop -keyout /etc/ssl/shop.key -out {CERTIFICATE}
+echo 'server {{ listen 443 ssl; ssl_certificate {CERTIFICATE}; ssl_certificate_key /etc/ssl/shop.key; }}' > /etc/nginx/conf.d/tls.conf
+systemctl reload nginx
+"""
+# The services fork after they have bound their ports, so lab-metrics is always first.
+START_API = f"""
+systemctl daemon-reload
+systemctl enable -q {API} lab-metrics
+systemctl stop {API}
+systemctl restart lab-metrics
+systemctl start {API} || true
+"""
+
+
+def scenario(lab: Lab) -> None:
+    server = SshServer(lab)
+    server.node.write("/etc/supervisor/conf.d/import.conf", SUPERVISED)
+    make_site(lab, "1.0", f"{SITE_PORT}")
+    make_api(lab, "1.0", metrics_port=API_PORT + 1)
+    make_worker(lab, "1.0")
+    lab.repo.package(APP, "1.0", Kind.SERVICE)
+    lab.repo.package(KERNEL, "1.0", Kind.REBOOT)
+    server.boot([SITE, API, WORKER, APP, KERNEL])
+    server.run(
+        workloads_lists_the_baseline,
+        workloads_names_a_supervised_program,
+        lost_port_is_rolled_back,
+        ignored_port_may_close,
+        port_holder_is_named,
+        false_condition_is_named,
+        broken_sshd_is_rolled_back,
+        failed_service_fails_fast,
+        nginx_that_cannot_start_keeps_running,
+    )
+
+
+def workloads_lists_the_baseline(server: SshServer) -> None:
+    facts = server.facts()
+    server.lab.say(f"  {sorted(facts)}")
+    expected = {"port 22/tcp", "port 80/tcp", f"port {SITE_PORT}/tcp", "ssh 22", "route ipv4", f"address {server.node.address}"}
+    assert expected <= facts, f"not listed: {expected - facts}"
+    shown = server.node.rebootctl("workloads").stdout
+    assert f"{SITE_PORT}/tcp" in shown, shown
+
+
+def workloads_names_a_supervised_program(server: SshServer) -> None:
+    node = server.node
+    until("Supervisor listens", lambda: node.enter("test", "-S", "/run/supervisor.sock", check=False).returncode == 0, 20)
+    node.run("supervisorctl", "start", "night-import")
+    shown = node.rebootctl("workloads", check=False).stdout
+    node.run("supervisorctl", "stop", "night-import")
+    assert "night-import" in shown, shown
+
+
+def lost_port_is_rolled_back(server: SshServer) -> None:
+    lab, node = server.lab, server.node
+    make_site(lab, "2.0", "unix:/run/site.sock")
+    reason = server.update("rolled-back")
+    assert on(node, "1.0", [SITE]) and lab.net.answers(node.address, SITE_PORT), node.versions([SITE])
+    assert f"port {SITE_PORT}/tcp is no longer open (nginx.service listened on it)" in reason, reason
+
+
+def ignored_port_may_close(server: SshServer) -> None:
+    lab, node = server.lab, server.node
+    assert lab.net.answers(node.address, SITE_PORT), "the port is closed already"
+    make_site(lab, "3.0", "unix:/run/site.sock")
+    server.update("done", f'{quick()}ignore = ["port {SITE_PORT}/*"]')
+    assert on(node, "3.0", [SITE]) and not lab.net.answers(node.address, SITE_PORT), node.versions([SITE])
+
+
+def port_holder_is_named(server: SshServer) -> None:
+    make_api(server.lab, "2.0", metrics_port=API_PORT)
+    reason = server.update("rolled-back")
+    assert f"lab-metrics.service now holds its port {API_PORT}/tcp" in reason, reason
+
+
+def false_condition_is_named(server: SshServer) -> None:
+    make_worker(server.lab, "2.0", "[Unit]\nConditionPathExists=/etc/lab-worker.conf\n")
+    reason = server.update("rolled-back")
+    assert "ConditionPathExists=/etc/lab-worker.conf" in reason, reason
+
+
+def broken_sshd_is_rolled_back(server: SshServer) -> None:
+    """After the reboot no unit has failed: only a connection shows the fault."""
+    before = server.node.versions(["openssh-server"])
+    server.offer_openssh(1, DROPS_CONNECTIONS)
+    server.lab.repo.package(KERNEL, "2.0", Kind.REBOOT)
+    reason = server.update("rolled-back", quick(10), 120)
+    assert server.node.versions(["openssh-server"]) == before, server.node.versions(["openssh-server"])
+    server.assert_login_works()
+    assert "sshd no longer answers on port 22" in reason, reason
+
+
+def failed_service_fails_fast(server: SshServer) -> None:
+    """The cycle must end long before `verify.timeout`."""
+    server.lab.repo.package(APP, "2.0", Kind.BAD_SERVICE)
+    reason = server.update("rolled-back", f'{quick(90)}fail_fast = "3s"', 35)
+    assert f"{APP}.service is failed" in reason, reason
+
+
+def nginx_that_cannot_start_keeps_running(server: SshServer) -> None:
+    lab, node = server.lab, server.node
+    node.script(ENABLE_TLS)
+    until("nginx has loaded the certificate", lambda: lab.net.answers(node.address, 443), 10)
+    node.path(CERTIFICATE).unlink()
+
+    def nginx() -> tuple[str | None, str]:
+        return node.boot_id, node.enter("systemctl", "show", "--property=MainPID", "--value", "nginx").stdout
+
+    before = nginx()
+    lab.repo.add(server.packages.raised([server.packages.installed["zlib1g"]], 1)["zlib1g"].file)
+    server.update("done")
+    assert nginx() == before and lab.net.answers(node.address, 80), "nginx was restarted"
+
+    def report() -> str | None:
+        return next((verdict["text"] for verdict in node.verdicts() if verdict["code"] == "config-test-failed"), None)
+
+    text = until("explain reports the failed test", report, 10, 0.5, node.explain)
+    lab.say(f"  {text}")
+    assert "nginx.service" in text and f'cannot load certificate "{CERTIFICATE}"' in text, text
+    doctor = node.rebootctl("doctor", "--json", check=False)
+    assert doctor.returncode == 6 and CERTIFICATE in doctor.stdout, doctor
+
+    request = node.rebootctl("reboot", "--now", check=False)
+    lab.say(f"  reboot --now: exit status {request.returncode}: {request.stdout.strip()} {request.stderr.strip()}")
+    # A request that is held back has no event to wait for.
+    end = time.monotonic() + 8 * PATIENCE
+    always("the node does not reboot", lambda: node.boot_id == before[0], lambda: time.monotonic() > end and node.phase() == "steady", 30)
+    assert nginx() == before and report(), node.explain()
+
+
+def make_site(lab: Lab, version: str, listen: str) -> None:
+    files = {"/etc/nginx/conf.d/site.conf": f'server {{ listen {listen}; return 200 "shop"; }}\n'}
+    lab.repo.configuration(SITE, version, files, "systemctl restart nginx")
+
+
+def make_api(lab: Lab, version: str, metrics_port: int) -> None:
+    files = {
+        f"/lib/systemd/system/{name}.service": SERVICE_UNIT.format(name=name, start=f"/usr/bin/busybox httpd -p {port}\nType=forking")
+        for name, port in ((API, API_PORT), ("lab-metrics", metrics_port))
+    }
+    lab.repo.configuration(API, version, files, START_API)
+
+
+def make_worker(lab: Lab, version: str, more: str = "") -> None:
+    unit = SERVICE_UNIT.format(name=WORKER, start="/usr/bin/sleep infinity") + more
+    lab.repo.configuration(WORKER, version, {f"/lib/systemd/system/{WORKER}.service": unit}, START_SERVICE.format(name=WORKER))
