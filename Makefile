@@ -248,6 +248,10 @@ bench-restore: needs-lab $(DEB)
 bench-stale: needs-lab $(DEB)
 	$(SUDO) benches/stale --deb $(DEB)
 
+## bench-baseline: taking the baseline among 1,000 listening sockets and 100,000 connections, compared with ss
+bench-baseline: needs-lab $(DEB)
+	$(SUDO) benches/baseline --deb $(DEB)
+
 ## bench-image: staging an image, compared with network, disk, decoder and other updaters
 bench-image: needs-bench-image
 	$(SUDO) env "PATH=$$PATH" benches/images
