@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use lockkeeper_api::PROBE_NOT_RUN;
 use lockkeeper_config::{
     self as config,
@@ -24,6 +24,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_executor::{
     ExecutorContext, UpdateSettings,
+    baseline::helper,
     packages::{at_boot, old_kernels, repair, transaction},
     serve,
     workloads::{as_user, network_probe},
@@ -51,6 +52,9 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(_) if args.first().is_some_and(|verb| verb == helper::CONNECT_SUBCOMMAND) => {
+            ExitCode::from(helper::EXIT_NO_ANSWER)
+        }
         // Print the error instead of logging it, because the caller reads standard error.
         Err(error) if args.first().is_some_and(|verb| verb == network_probe::SUBCOMMAND) => {
             eprintln!("{error:#}");
@@ -83,8 +87,12 @@ fn run(args: &[String]) -> anyhow::Result<()> {
             Err(network_probe::exec_rebootctl_probe(probe, root.first().unwrap_or(&CONFIG_ROOT)))
                 .context("cannot start rebootctl")
         }
-        [verb] if verb == lockkeeper_systemd::as_user::SUBCOMMAND => {
-            Ok(runtime.block_on(as_user::main())?)
+        [verb] if verb == as_user::SUBCOMMAND => Ok(runtime.block_on(as_user::main())?),
+        [helper::SUBCOMMAND] => Ok(runtime.block_on(helper::main())?),
+        [helper::CONNECT_SUBCOMMAND] => Ok(()),
+        [helper::CONNECT_SUBCOMMAND, address] => {
+            ensure!(runtime.block_on(helper::is_answering(address.parse()?)), "no answer");
+            Ok(())
         }
         [saved_packages::SAVE_SUBCOMMAND, plan] => {
             Ok(runtime
@@ -99,7 +107,7 @@ fn run(args: &[String]) -> anyhow::Result<()> {
         ["system-update"] => Ok(runtime.block_on(at_boot::main(&layout(), lock_wait()))?),
         _ => bail!(
             "usage: lockkeeper-executor [run-apply PLAN | run-undo PLAN | save-packages PLAN | run-repair | run-old-kernels | \
-             system-update | link-update | unlink-update | as-user | ask PROBE | slots VERB] (started by D-Bus and systemd)"
+             system-update | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | slots VERB] (started by D-Bus and systemd)"
         ),
     }
 }

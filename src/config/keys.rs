@@ -182,6 +182,8 @@ keys! {
     "verify.settle", verify_settle: Duration = secs(30), duration_reader(Duration::ZERO, HOUR);
     "verify.timeout", verify_timeout: Duration = secs(10 * 60), duration_reader(secs(1), DAY);
     "verify.check_timeout", verify_check_timeout: Duration = secs(30), duration_reader(secs(1), secs(120));
+    "verify.fail_fast", verify_fail_fast: Duration = secs(60), duration_reader(Duration::ZERO, DAY);
+    "verify.ignore", verify_ignore: Vec<String> = Vec::new(), string_list_reader(value::check_fact_glob);
     "verify.foreign_checks", verify_foreign_checks: bool = true, value::read_bool;
     "verify.boot_complete", verify_boot_complete: BootCompletePolicy = BootCompletePolicy::Ignore,
         value::read_keyword;

@@ -295,6 +295,11 @@ pub struct VerifySettings {
     pub timeout: Duration,
     /// A program in `health.d` fails if it runs longer than this (default 30s).
     pub check_timeout: Duration,
+    /// The update has failed if something that it changed fails with the same error for this long
+    /// (default 1m; zero for never).
+    pub fail_fast: Duration,
+    /// Glob patterns of the baseline's facts that are not checked, such as `port 8080/tcp`.
+    pub ignore: Vec<String>,
     /// Whether to run the checks of greenboot and health-checker as well (default true).
     pub foreign_checks: bool,
     /// Whether the node must reach `boot-complete.target` to be healthy (default `ignore`).

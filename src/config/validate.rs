@@ -441,6 +441,8 @@ impl MergedConfig {
                 settle: self.verify_settle.value,
                 timeout: self.verify_timeout.value,
                 check_timeout: self.verify_check_timeout.value,
+                fail_fast: self.verify_fail_fast.value,
+                ignore: self.verify_ignore.value,
                 foreign_checks: self.verify_foreign_checks.value,
                 boot_complete: self.verify_boot_complete.value,
             },

@@ -414,6 +414,22 @@ pub(super) fn check_name_glob(text: &str) -> Result<(), ValueProblem> {
     Err((format!("{text:?} is not a valid name"), Some(help)))
 }
 
+/// Validates one entry of `verify.ignore`: the name of a fact, which may contain `*`.
+pub(super) fn check_fact_glob(text: &str) -> Result<(), ValueProblem> {
+    const KINDS: [&str; 9] =
+        ["port", "ssh", "route", "address", "dns", "network", "engine", "containers", "config"];
+    let is_valid = |(kind, subject): (&str, &str)| match kind {
+        "port" => subject.ends_with(['*', 'p']),
+        _ => KINDS.contains(&kind) && !subject.is_empty(),
+    };
+    if text == "*" || text.split_once(' ').is_some_and(is_valid) {
+        return Ok(());
+    }
+    let help =
+        "write a name that `rebootctl workloads` lists, such as \"port 8080/tcp\" or \"ssh *\"";
+    Err((format!("{text:?} is not the name of a check"), Some(help.to_owned())))
+}
+
 /// Validates one entry of `workloads.users`: a user name that may contain `*`.
 pub(super) fn check_user_glob(text: &str) -> Result<(), ValueProblem> {
     let is_invalid =

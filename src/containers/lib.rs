@@ -33,6 +33,7 @@ mod fake;
 mod images;
 mod podman;
 mod podman_compat;
+mod test_container;
 
 const PODMAN_SOCKET: &str = "podman.socket";
 /// How long systemd may take to start `podman.socket`.

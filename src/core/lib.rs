@@ -7,6 +7,7 @@
 //! The agent's [`cycle::state::State`] changes only through [`cycle::step::step`] and, after each
 //! start, [`cycle::resume::resume`].
 
+pub mod baseline;
 pub mod channel;
 pub mod container_images;
 pub mod cycle;

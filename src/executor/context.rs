@@ -8,13 +8,16 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_config::settings::{
-    ResurrectedPolicy, ServiceRestartSettings, Settings, WorkloadSettings,
+    ResurrectedPolicy, ServiceRestartSettings, Settings, VerifySettings, WorkloadSettings,
 };
 use lockkeeper_core::workloads::{
-    cluster::ClusterManagers, record::WorkloadRecord, start_attempts::StartAttempts,
+    cluster::ClusterManagers,
+    fail_fast::FailureStreaks,
+    record::{Engine, WorkloadRecord},
+    start_attempts::StartAttempts,
     workload_state::RestartCounts,
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::{command::own_executable, layout::Layout};
 use lockkeeper_systemd::Systemd;
 
 use super::{channel, work_lock::WorkLock};
@@ -28,6 +31,16 @@ pub(super) struct RestoreProgress {
     pub(super) down: BTreeSet<String>,
     /// When the first restore pass over all workloads finished.
     pub(super) restored_at: Option<Timestamp>,
+}
+
+/// The health polls' memory of the baseline. It is reset whenever workloads are restored.
+#[derive(Debug, Default)]
+pub(super) struct BaselineState {
+    /// The names of the probed facts that have held, and are not probed again.
+    pub(super) proven: BTreeSet<String>,
+    /// The engines that have had their one repair.
+    pub(super) repaired: BTreeSet<Engine>,
+    pub(super) streaks: FailureStreaks,
 }
 
 /// The settings, paths and in-memory state shared by the executor's D-Bus methods.
@@ -81,6 +94,8 @@ pub struct ExecutorContext {
     /// Held while health checks run. Contains the failures of optional checks that were already
     /// logged.
     pub(super) health_check_lock: tokio::sync::Mutex<Vec<String>>,
+    /// Held while the baseline is measured, because its helper has a fixed unit name.
+    pub(super) baseline_state: tokio::sync::Mutex<BaselineState>,
     /// Held while per-user helper processes run, so that each user has only one at a time.
     pub(super) user_helper_lock: tokio::sync::Mutex<()>,
     /// Held while container image tags are being changed.
@@ -113,6 +128,7 @@ impl ExecutorContext {
             last_restart_counts: Mutex::default(),
             restore_progress: Mutex::default(),
             health_check_lock: tokio::sync::Mutex::default(),
+            baseline_state: tokio::sync::Mutex::default(),
             user_helper_lock: tokio::sync::Mutex::default(),
             retag_lock: WorkLock::default(),
         }
@@ -136,6 +152,21 @@ impl ExecutorContext {
     pub fn with_workloads(self, workloads: WorkloadSettings) -> Self {
         let WorkloadSettings { ignore, resurrected, users, start_anyway } = workloads;
         Self { ignore, resurrected, users, start_anyway, ..self }
+    }
+
+    /// Returns the path of the executor's binary.
+    pub(super) fn own_program(&self) -> std::io::Result<PathBuf> {
+        self.program.clone().map_or_else(own_executable, Ok)
+    }
+
+    /// Reads the settings again, because the executor never exits while a failed node is polled.
+    /// Returns the defaults if the configuration is invalid.
+    pub(super) fn current_settings(&self) -> Settings {
+        lockkeeper_config::load(&self.config_root).map(|loaded| loaded.settings).unwrap_or_default()
+    }
+
+    pub(super) fn verify_settings(&self) -> VerifySettings {
+        self.current_settings().verify
     }
 
     /// Adjusts a workload record for restoring: workloads that a cluster manager owns are not

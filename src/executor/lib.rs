@@ -4,6 +4,7 @@
 
 pub use self::{context::ExecutorContext, error::WorkloadError, rules::UpdateSettings};
 
+pub mod baseline;
 pub mod channel;
 mod container_images;
 mod context;

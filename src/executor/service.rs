@@ -406,17 +406,12 @@ impl ExecutorMethods for AuthorizedCall {
         // Check recreated containers first, so that the health check sees the result of any
         // container rollback.
         let recreated = or_failed(recreate::verify_recreated(&self.context, cycle).await)?;
-        let HealthReport { mut failing, missing, awaited, .. } =
-            or_failed(verify::verify_health(&self.context).await)?;
-        failing.extend(recreated);
-        let mut ties = Vec::new();
+        let (mut report, violations) = or_failed(verify::verify_health(&self.context).await)?;
+        report.failing.extend(recreated);
         if let Some(plan) = plan {
-            if !or_undone && !missing.is_empty() {
-                ties = self
-                    .attribution_cache
-                    .lock()
-                    .await
-                    .related_packages(&self.context, &plan, &missing)
+            if !or_undone && !report.missing.is_empty() {
+                let cache = &mut self.attribution_cache.lock().await;
+                verify::attribute_failures(&self.context, cache, &plan, &mut report, &violations)
                     .await;
             }
             let expected = if or_undone {
@@ -424,14 +419,16 @@ impl ExecutorMethods for AuthorizedCall {
             } else {
                 ExpectedPlanState::Installed
             };
-            failing.extend(match or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
-                Some(image) => or_failed(image.health_problems(expected))?,
-                None => or_package_error(
-                    apply::verify_installed(&self.context.layout, &plan, expected).await,
-                )?,
-            });
+            report.failing.extend(
+                match or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+                    Some(image) => or_failed(image.health_problems(expected))?,
+                    None => or_package_error(
+                        apply::verify_installed(&self.context.layout, &plan, expected).await,
+                    )?,
+                },
+            );
         }
-        json_reply(&HealthReport { failing, missing, suspect_packages: ties, awaited })
+        json_reply(&report)
     }
 
     async fn awaited(&self) -> Result<Json<Vec<StartingWorkload>>, Error> {

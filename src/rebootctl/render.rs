@@ -128,7 +128,10 @@ pub(crate) fn format_workloads(outlook: &RebootOutlook) -> String {
     } else {
         format_table(["WORKLOAD", "OWNER", "COMES BACK", "BY, OR WHY", "RESTORE"], rows)
     };
+    let baseline: Vec<String> =
+        outlook.baseline.iter().map(|fact| format!("{}: {}", fact.name, fact.text)).collect();
     for (title, lines) in [
+        ("Required again after an update (verify.ignore exempts these by name)", &baseline),
         ("Already failing, so not counted against an update", &outlook.failing),
         ("Checks that already fail, and are ignored when an update is verified", &outlook.checks),
         ("At risk in any reboot", &outlook.risks),

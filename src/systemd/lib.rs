@@ -1,8 +1,8 @@
 //! The D-Bus client for systemd, logind, machined and timedated. It reads and starts units,
 //! requests reboots, and runs hooks and health checks in transient units.
 
-pub mod as_user;
 pub mod cluster;
+pub mod helper;
 pub mod jobs;
 pub mod journal;
 pub mod lingering;

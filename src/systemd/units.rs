@@ -1,11 +1,15 @@
 //! Lists units and reads their properties, for recording and verifying workloads and for deciding
 //! which services can be restarted.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    net::SocketAddr,
+};
 
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use lockkeeper_core::{
+    baseline::observed::{Port, Transport},
     error::chain,
     reboot::stale::{RestartFacts, RestartObstacle},
     workloads::{
@@ -89,6 +93,23 @@ impl Systemd {
     /// nothing refers to, and then forgets which of its conditions was false.
     pub async fn keep_loaded(&self, name: &str) -> Result<(), SystemdError> {
         self.manager().await?.ref_unit(name).await.map_err(call_error(format!("RefUnit {name}")))
+    }
+
+    /// Returns the TCP and UDP ports of a socket unit.
+    pub async fn socket_ports(&self, name: &str) -> Result<Vec<Port>, SystemdError> {
+        let listen: Vec<(String, String)> =
+            self.read_properties(name, ALL_INTERFACES).await?.get("Listen");
+        let parse = |(kind, address): &(String, String)| {
+            let transport = match kind.as_str() {
+                "Stream" => Transport::Tcp,
+                "Datagram" => Transport::Udp,
+                _ => return None,
+            };
+            // Paths and vsock addresses do not parse. An interface may follow after `%`.
+            let address: SocketAddr = address.split('%').next()?.parse().ok()?;
+            Some(Port { number: address.port(), transport })
+        };
+        Ok(listen.iter().filter_map(parse).collect())
     }
 
     /// Returns the units that `name` lists in `Requires=`.

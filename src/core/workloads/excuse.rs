@@ -17,6 +17,7 @@ impl WorkloadRecord {
         }
         self.units.retain(|unit| unit.name != name);
         self.containers.retain(|container| container.to_string() != name);
+        self.baseline.retain(|fact| fact.name() != name && fact.owner() != Some(name));
         for known in [&mut self.failing, &mut self.checks] {
             if !known.iter().any(|known| known == name) {
                 known.push(name.to_owned());

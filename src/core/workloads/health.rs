@@ -55,6 +55,10 @@ pub struct HealthReport {
     /// failed.
     #[serde(default)]
     pub awaited: Vec<StartingWorkload>,
+    /// Whether something that the update has changed keeps failing with the same error, so that
+    /// waiting for `verify.timeout` is pointless.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub conclusive: bool,
 }
 
 /// A workload that systemd or a container engine is still starting. lockkeeper does not interrupt

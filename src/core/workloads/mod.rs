@@ -11,6 +11,7 @@ pub mod container;
 pub mod during_install;
 pub mod engine_commands;
 pub mod excuse;
+pub mod fail_fast;
 pub(crate) mod failures;
 pub mod health;
 pub mod instances;

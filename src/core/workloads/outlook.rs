@@ -10,6 +10,7 @@ use super::{
     restore_policy::RestoreMode,
     risk,
 };
+use crate::baseline::ListedFact;
 
 /// A prediction of what a reboot would do to the workloads on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,9 @@ pub struct RebootOutlook {
     /// against an update.
     #[serde(default)]
     pub checks: Vec<String>,
+    /// The ports, addresses and other facts that an update would have to preserve.
+    #[serde(default)]
+    pub baseline: Vec<ListedFact>,
 }
 
 /// The reboot prediction for one workload.
@@ -110,6 +114,7 @@ impl RebootOutlook {
             warnings: record.warnings.clone(),
             risks: Vec::new(),
             checks: Vec::new(),
+            baseline: Vec::new(),
         }
     }
 

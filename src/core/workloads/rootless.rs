@@ -2,6 +2,8 @@
 //! process with the user's rights and are untrusted, so they are sanitised and truncated. They
 //! count only for users listed in `workloads.users`.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -33,6 +35,9 @@ pub struct WorkloadHealth {
     /// The names of the workloads that have a problem.
     #[serde(default)]
     pub missing: Vec<String>,
+    /// The names of the recorded workloads that run. Not reported for users.
+    #[serde(skip)]
+    pub running: BTreeSet<String>,
 }
 
 impl WorkloadHealth {

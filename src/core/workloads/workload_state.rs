@@ -1,7 +1,10 @@
 //! Compares recorded units and containers with their current state. The result tells the restore
 //! step which workloads to start, and the verify step which problems to report.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use jiff::Timestamp;
 
@@ -283,6 +286,19 @@ impl ObservedWorkloads {
         let mut failing = self.problems_for_mode(record, RestoreMode::Required);
         failing.extend(self.new_failures(record).map(describe_unit_failure));
         failing
+    }
+
+    /// Returns the names of the required workloads that run now.
+    #[must_use]
+    pub fn running_names(&self, record: &WorkloadRecord) -> BTreeSet<String> {
+        let units = record.units.iter().filter(|unit| unit.restore == RestoreMode::Required);
+        let units = units.filter_map(|unit| self.units.get(&unit.name));
+        let units = units.filter(|unit| unit.active == "active").map(|unit| unit.name.clone());
+        let is_running = |own: &&RecordedContainer| {
+            own.restore == RestoreMode::Required
+                && self.container_state(own) == WorkloadState::Healthy
+        };
+        units.chain(record.containers.iter().filter(is_running).map(ToString::to_string)).collect()
     }
 
     /// Returns the names of the individual workloads that [`Self::failure_messages`] reports.

@@ -15,6 +15,7 @@ use lockkeeper_core::error::chain;
 use lockkeeper_systemd::Systemd;
 use rustix::process::geteuid;
 
+pub use super::user_protocol::SUBCOMMAND;
 use super::{
     outlook, record, restore,
     user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask},

@@ -70,7 +70,8 @@ async fn plan_changes_unit(
     let plan = plans::load(&context.layout, id).map_err(|error| chain(&error))?;
     let names = [unit.to_owned()];
     let units = context.systemd.read_units(&names).await.map_err(|error| chain(&error))?;
-    let files = suspect_packages::files_used_by_units(&units);
+    let files = suspect_packages::files_used_by_units(&units, &[]);
+    let files: Vec<String> = files.into_iter().map(|file| file.path).collect();
     if files.is_empty() {
         return Ok(false);
     }
@@ -105,9 +106,8 @@ async fn run_tests(
             return BTreeMap::new();
         }
     };
-    tests.retain(|test| {
-        config_test::is_test_due(&test.name, &active, &context.ignore, &context.verify.ignore)
-    });
+    let exempt = context.verify_settings().ignore;
+    tests.retain(|test| config_test::is_test_due(&test.name, &active, &context.ignore, &exempt));
     let mut runs = Vec::new();
     for test in tests {
         runs.push(run_test(context, test));

@@ -25,7 +25,7 @@ pub(super) async fn run_network_probe(
     probe: &str,
     limit: Duration,
 ) -> HealthCheckOutcome {
-    let program = match context.program.clone().map_or_else(own_executable, Ok) {
+    let program = match context.own_program() {
         Ok(program) => program,
         Err(error) => return unrunnable_result(label, &chain(&error)),
     };

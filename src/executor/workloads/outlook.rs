@@ -5,6 +5,7 @@ use std::{path::Path, time::Duration};
 
 use lockkeeper_containers::{self as containers, ContainerInventory};
 use lockkeeper_core::{
+    baseline::ListedFact,
     error::chain,
     glob::any_matches,
     workloads::{
@@ -19,7 +20,11 @@ use lockkeeper_host::{boot, clock};
 use lockkeeper_systemd::Systemd;
 
 use super::{checks, supervisor, users};
-use crate::{context::ExecutorContext, error::WorkloadError};
+use crate::{
+    baseline::{self, BaselinePurpose},
+    context::ExecutorContext,
+    error::WorkloadError,
+};
 
 /// The timeout for a call to root's user service manager.
 const DBUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,7 +67,14 @@ pub(crate) async fn predict_own_workloads(
     let record = context
         .apply_restore_exemptions(record.without_matching(&context.ignore).with_starters(&boot))
         .await;
+    // The per-user helper shares the machine's network, and has no baseline of its own.
+    let record = if context.systemd.runtime_dir().is_none() {
+        baseline::with_baseline(context, record, BaselinePurpose::Preview).await
+    } else {
+        record
+    };
     let mut outlook = RebootOutlook::predict(&record, &boot);
+    outlook.baseline = record.baseline.iter().map(ListedFact::from).collect();
     outlook.blocking.extend(engine_error);
     outlook.risks.extend(found.engine_warnings);
     let mut stopped = context.systemd.stopped_services().await?;

@@ -19,7 +19,12 @@ use tracing::{info, warn};
 
 pub(crate) use super::users::RefreshBefore;
 use super::{checks, stopped_since_record, users};
-use crate::{context::ExecutorContext, error::WorkloadError, reboot::stale};
+use crate::{
+    baseline::{self, BaselinePurpose},
+    context::ExecutorContext,
+    error::WorkloadError,
+    reboot::stale,
+};
 
 /// How long updating the workload record may take, directly before a reboot or restore.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,6 +37,7 @@ pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadE
         warn!("machine {} will not come back after a reboot: {}", machine.name, machine.why);
     }
     let record = WorkloadRecord { checks: failing_checks(context).await?, ..record };
+    let record = baseline::with_baseline(context, record, BaselinePurpose::Update).await;
     // A new cycle begins, so services that an earlier cycle restarted may be restarted again.
     stale::clear_restarted_list(context)?;
     state_file::write(&context.record_file, &record)?;

@@ -27,7 +27,10 @@ use super::{
     start_containers::start_containers,
     users,
 };
-use crate::{context::ExecutorContext, error::WorkloadError};
+use crate::{
+    context::{BaselineState, ExecutorContext},
+    error::WorkloadError,
+};
 
 /// How often workloads are polled while waiting for them to come up.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -61,6 +64,7 @@ pub async fn restore_workloads(
     context: &ExecutorContext,
     grace: Duration,
 ) -> Result<Vec<String>, WorkloadError> {
+    *context.baseline_state.lock().await = BaselineState::default();
     record::refresh_record(context, record::RefreshBefore::Restore).await;
     let Some(record) = record_file::load(context)? else {
         info!("there is no record: nothing to restore");

@@ -16,7 +16,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::command::own_executable;
 use lockkeeper_systemd::{
-    as_user::{self, UserHelperUnit},
+    helper::{self, HelperUnit},
     jobs::JobOutcome,
     lingering::LingeringUser,
 };
@@ -405,8 +405,14 @@ async fn run_user_helper(
     let order = serde_json::to_vec(&order).map_err(|error| chain(&error))?;
     let program = own_executable().map_err(|error| chain(&error))?;
     let unit = format!("lockkeeper-user-{}-{operation}.service", user.uid);
-    let asked = UserHelperUnit { unit: &unit, program: &program, uid: user.uid, limit };
-    let answer = as_user::run_helper(context.systemd.bus(), &asked, &order).await;
+    let asked = HelperUnit {
+        unit: &unit,
+        description: "lockkeeper: helper for a user's rootless workloads",
+        argv: &[&program.to_string_lossy(), super::user_protocol::SUBCOMMAND],
+        uid: Some(user.uid),
+        limit,
+    };
+    let answer = helper::run_helper(context.systemd.bus(), &asked, &order).await;
     let answer = answer.map_err(|error| chain(&error))?;
     let answer = serde_json::from_str(&answer);
     match answer.map_err(|_| format!("{unit} returned an invalid response"))? {

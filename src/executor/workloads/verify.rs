@@ -7,6 +7,7 @@ use lockkeeper_containers as containers;
 use lockkeeper_core::{
     cycle::failure_reason,
     glob::any_matches,
+    packages::plan::PlanId,
     workloads::{
         check,
         health::{HealthReport, StartingWorkload},
@@ -21,9 +22,14 @@ use lockkeeper_host::{accounts::UnixCredentials, clock, node, processes};
 use tracing::warn;
 
 use super::{
-    checks, observe::observe_with_stop_reasons, record_file, restore::workloads_to_start, users,
+    attribution::AttributionCache, checks, observe::observe_with_stop_reasons, record_file,
+    restore::workloads_to_start, users,
 };
-use crate::{context::ExecutorContext, error::WorkloadError};
+use crate::{
+    baseline::{self, BaselineReport, Violation},
+    context::ExecutorContext,
+    error::WorkloadError,
+};
 
 /// The maximum number of failed units whose journal output is quoted in a health report.
 const MAX_QUOTED_UNITS: usize = 5;
@@ -92,19 +98,33 @@ async fn starting_units_without_record(
 /// Compares the node's workloads with the record and runs the health checks. Without a record, new
 /// failures cannot be told from old ones, so only restart loops between two calls and failing
 /// health checks are reported.
-pub async fn verify_health(context: &ExecutorContext) -> Result<HealthReport, WorkloadError> {
+/// Also returns the facts of the baseline that do not hold.
+pub(crate) async fn verify_health(
+    context: &ExecutorContext,
+) -> Result<(HealthReport, Vec<Violation>), WorkloadError> {
     let record = record_file::load(context)?;
-    let (mut all, known) = if let Some(record) = record {
+    let (mut all, baseline, known) = if let Some(record) = record {
         let record = context.apply_restore_exemptions(record).await;
-        (verify_system_and_users(context, &record).await?, record.checks)
+        let all = verify_system_and_users(context, &record).await?;
+        let baseline = baseline::check_baseline(context, &record, &all.running).await;
+        (all, baseline, record.checks)
     } else {
         warn!(
             "there is no workload record: checking only for restart loops and running the health checks"
         );
         let restarts = restart_counts(context, ContainerMap::new()).await?;
         let awaited = starting_units_without_record(context).await?;
-        (WorkloadHealth { restarts, awaited, ..WorkloadHealth::default() }, Vec::new())
+        let all = WorkloadHealth { restarts, awaited, ..WorkloadHealth::default() };
+        (all, BaselineReport::default(), Vec::new())
     };
+    for (owner, clause) in &baseline.port_holders {
+        if let Some(text) = all.failing.iter_mut().find(|text| is_about(text, owner)) {
+            *text = format!("{text}; {clause}");
+        }
+    }
+    all.missing.extend(baseline.violations.iter().map(|violation| violation.fact.name()));
+    all.failing.extend(baseline.violations.iter().map(|violation| violation.text.clone()));
+    all.failing.extend(baseline.problems);
     let found = checks::run_health_checks(context).await;
     all.missing.extend(check::failed_check_names(&found, &known));
     let checks = check::failure_messages(&found, &known);
@@ -122,7 +142,48 @@ pub async fn verify_health(context: &ExecutorContext) -> Result<HealthReport, Wo
         ..HealthReport::default()
     };
     quote_errors(context, &mut report).await;
-    Ok(report)
+    Ok((report, baseline.violations))
+}
+
+fn is_about(message: &str, workload: &str) -> bool {
+    message.strip_prefix(workload).is_some_and(|rest| rest.starts_with(' '))
+}
+
+/// Adds to `report` which packages of `plan` may have caused its failures, and whether one of them
+/// keeps failing in the same way.
+pub(crate) async fn attribute_failures(
+    context: &ExecutorContext,
+    cache: &mut AttributionCache,
+    plan: &PlanId,
+    report: &mut HealthReport,
+    violations: &[Violation],
+) {
+    let mut affected = report.missing.clone();
+    affected
+        .extend(violations.iter().filter_map(|violation| violation.fact.owner().map(Into::into)));
+    report.suspect_packages = cache.related_packages(context, plan, &affected).await;
+    let changed = cache.changed_units(context, plan, &affected).await;
+    let mut errors = Vec::new();
+    for unit in report.missing_units().filter(|unit| changed.contains(unit)) {
+        errors.push((unit.clone(), last_error(context, unit).await));
+    }
+    for Violation { fact, text } in violations {
+        // A slow service opens its port late, without any error.
+        let is_changed = fact.is_probed() && changed.iter().any(|unit| fact.owner() == Some(unit));
+        if is_changed || fact.engine().is_some() {
+            errors.push((fact.name(), text.clone()));
+        }
+    }
+    let limit = context.verify_settings().fail_fast;
+    let streaks = &mut context.baseline_state.lock().await.streaks;
+    let lengths = errors.iter().map(|(name, error)| streaks.record(name, error, clock::mono()));
+    report.conclusive = !limit.is_zero() && lengths.max().is_some_and(|longest| longest >= limit);
+}
+
+/// Returns the error that a unit has printed since its last start, or an empty string.
+async fn last_error(context: &ExecutorContext, unit: &str) -> String {
+    let output = context.systemd.output_since_start(unit, failure_reason::SEARCHED_LINES).await;
+    failure_reason::quote_error(&output.unwrap_or_default().lines().collect::<Vec<_>>())
 }
 
 /// Appends an error from the journal to the messages of the first failed units. Those messages move
@@ -135,9 +196,7 @@ async fn quote_errors(context: &ExecutorContext, report: &mut HealthReport) {
         let starts = [format!("{unit} is failed"), format!("{unit} waits to be restarted")];
         let is_failure = |sentence: &String| starts.iter().any(|start| sentence.starts_with(start));
         let Some(index) = report.failing.iter().position(is_failure) else { continue };
-        let output = context.systemd.output_since_start(unit, failure_reason::SEARCHED_LINES).await;
-        let error =
-            failure_reason::quote_error(&output.unwrap_or_default().lines().collect::<Vec<_>>());
+        let error = last_error(context, unit).await;
         if !error.is_empty() {
             let sentence = report.failing.remove(index);
             report.failing.insert(0, format!("{sentence}: {error}"));
@@ -154,6 +213,7 @@ pub(crate) async fn verify_recorded_workloads(
     let failing = snapshot.observed.failure_messages(record);
     let (awaited, missing) =
         (snapshot.observed.starting_workloads(record), snapshot.observed.missing_names(record));
+    let running = snapshot.observed.running_names(record);
     // Optional workloads are retried only while a required one is failing and the node has to wait
     // anyway.
     let due = if failing.is_empty() {
@@ -185,6 +245,7 @@ pub(crate) async fn verify_recorded_workloads(
         ignored_restarts: known,
         awaited,
         missing,
+        running,
     })
 }
 

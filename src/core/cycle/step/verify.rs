@@ -57,7 +57,7 @@ impl StateMachine<'_> {
             }
             self.state.phase = Phase::Verifying { job, healthy_since: Some(since), failing };
         } else if self.state.startup_wait.awaited.is_empty()
-            && elapsed >= self.policy.verify_timeout
+            && (report.conclusive || elapsed >= self.policy.verify_timeout)
         {
             return self.fail_unhealthy(job, report);
         } else {

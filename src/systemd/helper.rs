@@ -1,23 +1,21 @@
-//! Runs lockkeeper's own executable as an unprivileged user, in a sandboxed transient unit with a
-//! timeout. The size of the helper's response is limited.
+//! Runs a subcommand of the executor without privileges, in a transient unit with a timeout, and
+//! reads its response. The size of the response is limited.
 
-use std::{io, os::fd::OwnedFd, path::Path, time::Duration};
+use std::{io, os::fd::OwnedFd, time::Duration};
 
 use tokio::{io::AsyncReadExt, net::unix::pipe, time::timeout};
 use zbus::Connection;
 
 use crate::oneshot::{self, OneshotError, OneshotSpec};
 
-/// The subcommand that starts the executable as a user helper.
-pub const SUBCOMMAND: &str = "as-user";
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 /// How long to wait for end of file after the helper has exited. Its children may keep the pipe
 /// open, but its own output has been read by then.
 const OUTPUT_EOF_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why the user helper returned no usable response.
+/// Why a helper returned no usable response.
 #[derive(Debug, thiserror::Error)]
-pub enum UserHelperError {
+pub enum HelperError {
     /// The helper's unit could not be run.
     #[error(transparent)]
     Run(#[from] OneshotError),
@@ -33,14 +31,15 @@ pub enum UserHelperError {
     InvalidResponse { unit: String },
 }
 
-/// The unit, user and timeout for one run of the user helper.
+/// The unit, user and timeout for one run of a helper.
 #[derive(Debug)]
-pub struct UserHelperUnit<'a> {
+pub struct HelperUnit<'a> {
     /// The unit name. Callers must not run two units with the same name at once.
     pub unit: &'a str,
-    /// The [`Path`] of lockkeeper's own executable.
-    pub program: &'a Path,
-    pub uid: u32,
+    pub description: &'a str,
+    pub argv: &'a [&'a str],
+    /// The user to run as. `None` if a drop-in for the unit's name sets the user and the sandbox.
+    pub uid: Option<u32>,
     /// All of the unit's processes are killed after this long.
     pub limit: Duration,
 }
@@ -49,25 +48,24 @@ pub struct UserHelperUnit<'a> {
 /// user controls that output, so it must not be trusted.
 pub async fn run_helper(
     bus: &Connection,
-    helper: &UserHelperUnit<'_>,
+    helper: &HelperUnit<'_>,
     request: &[u8],
-) -> Result<String, UserHelperError> {
-    let UserHelperUnit { unit, program, uid, limit } = helper;
+) -> Result<String, HelperError> {
+    let HelperUnit { unit, description, argv, uid, limit } = helper;
     let (reader, writer) = io::pipe().map_err(OneshotError::io(unit))?;
     let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader));
     let reader = reader.map_err(OneshotError::io(unit))?;
     let reading = tokio::spawn(read_limited(reader));
-    let program = program.to_string_lossy();
     let oneshot = OneshotSpec {
         name: unit,
-        description: "lockkeeper: helper for a user's rootless workloads",
-        argv: &[&program, SUBCOMMAND],
+        description,
+        argv,
         environment: &["LC_ALL=C.UTF-8"],
         limit: *limit,
-        user: Some(*uid),
+        user: *uid,
     };
     let ended = oneshot::run(bus, &oneshot, request, writer).await;
-    let invalid_response = || UserHelperError::InvalidResponse { unit: (*unit).to_owned() };
+    let invalid_response = || HelperError::InvalidResponse { unit: (*unit).to_owned() };
     let ended = match ended {
         Ok(ended) => ended,
         Err(error) => {
@@ -77,7 +75,7 @@ pub async fn run_helper(
     };
     if ended.result != "success" {
         reading.abort();
-        return Err(UserHelperError::Failed { unit: (*unit).to_owned(), result: ended.result });
+        return Err(HelperError::Failed { unit: (*unit).to_owned(), result: ended.result });
     }
     let abort = reading.abort_handle();
     let Ok(Ok(Ok(response))) = timeout(OUTPUT_EOF_TIMEOUT, reading).await else {

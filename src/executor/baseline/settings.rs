@@ -1,0 +1,173 @@
+//! Reads the machine's settings that the baseline depends on: which ports and addresses are meant
+//! to last, and which other machines and names it uses.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_config::settings::{Settings, Strategy};
+use lockkeeper_core::{
+    baseline::{
+        Fact,
+        observed::{NetworkProbes, Port, SSH_UNITS, Transport, WITNESS_PORT},
+        select::NetworkSettings,
+    },
+    glob::any_matches,
+    workloads::{cluster::ClusterManagers, record::WorkloadRecord},
+};
+use url::{Host, Url};
+
+use crate::context::ExecutorContext;
+
+/// The configuration of ifupdown, netplan, systemd-networkd, `NetworkManager` and dhcpcd.
+const NETWORK_CONFIGURATION: [&str; 6] = [
+    "etc/network/interfaces",
+    "etc/network/interfaces.d",
+    "etc/netplan",
+    "etc/systemd/network",
+    "etc/NetworkManager/system-connections",
+    "etc/dhcpcd.conf",
+];
+/// systemd-resolved lists the real name servers in the first file, and itself in the second.
+const RESOLVER_FILES: [&str; 2] = ["run/systemd/resolve/resolv.conf", "etc/resolv.conf"];
+const APT_SOURCES: [&str; 2] = ["etc/apt/sources.list", "etc/apt/sources.list.d"];
+/// One name that resolves is enough.
+const MAX_NAMES: usize = 3;
+
+pub(super) async fn read_network_settings(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) -> NetworkSettings {
+    let root = &context.config_root;
+    let mut socket_units = BTreeMap::new();
+    for unit in record.units.iter().filter(|unit| unit.name.rsplit('.').next() == Some("socket")) {
+        let ports = context.systemd.socket_ports(&unit.name).await.unwrap_or_default();
+        socket_units.extend(ports.into_iter().map(|port| (port, unit.name.clone())));
+    }
+    NetworkSettings {
+        well_known_ports: parse_services(&read_lines(root, &["etc/services"])),
+        socket_units,
+        configured_addresses: find_addresses(&read_lines(root, &NETWORK_CONFIGURATION)),
+        has_cluster_manager: context.cluster_managers().await != ClusterManagers::default(),
+    }
+}
+
+/// Returns the probes to make before an update. Those of ignored facts are left out, so that
+/// `verify.ignore` also stops their connections.
+pub(super) fn initial_probes(
+    root: &Path,
+    config: &Settings,
+    settings: &NetworkSettings,
+) -> NetworkProbes {
+    let is_wanted = |name: &str| !any_matches(&config.verify.ignore, name);
+    let lock = match config.strategy {
+        Strategy::EtcdLock => config.etcd.endpoints.clone(),
+        Strategy::FleetLock => vec![config.fleet_lock.url.clone()],
+        Strategy::Off | Strategy::Reboot => Vec::new(),
+    };
+    let lock: Vec<Url> = lock.iter().filter_map(|url| url.parse().ok()).collect();
+    let channel = config.channel.iter().flat_map(|channel| channel.urls.iter().cloned());
+    let sources = read_lines(root, &APT_SOURCES);
+    let archives = sources.iter().flat_map(|line| line.split_whitespace());
+    let archives = archives.filter(|word| word.starts_with("http"));
+    let mut names = Vec::new();
+    for url in
+        lock.iter().cloned().chain(channel).chain(archives.filter_map(|url| url.parse().ok()))
+    {
+        if let Some(Host::Domain(name)) = url.host()
+            && name.contains('.')
+            && is_wanted(&format!("dns {name}"))
+            && !names.iter().any(|known| known == name)
+        {
+            names.push(name.to_owned());
+        }
+    }
+    names.truncate(MAX_NAMES);
+    let resolvers = read_lines(root, &RESOLVER_FILES);
+    let listed = resolvers.iter().filter_map(|line| line.strip_prefix("nameserver"));
+    let name_servers: BTreeSet<IpAddr> = listed.filter_map(|ip| ip.trim().parse().ok()).collect();
+    let ssh = settings.socket_units.iter().filter(|(_, unit)| SSH_UNITS.contains(&unit.as_str()));
+    let endpoint =
+        |url: &Url| Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?));
+    let mut probes = NetworkProbes {
+        discover: true,
+        ssh_ports: ssh.map(|(port, _)| port.number).collect(),
+        names,
+        ignore: config.verify.ignore.clone(),
+        ..NetworkProbes::default()
+    };
+    if is_wanted(Fact::CONNECTIVITY) {
+        probes.lock = lock.iter().filter_map(endpoint).collect();
+        probes.witnesses =
+            name_servers.iter().map(|server| SocketAddr::new(*server, WITNESS_PORT)).collect();
+    }
+    NetworkProbes { name_servers: name_servers.into_iter().collect(), ..probes }
+}
+
+/// Returns the lines of the given files, and of the files in the given directories, without their
+/// comments. Unreadable files count as empty.
+fn read_lines(root: &Path, paths: &[&str]) -> Vec<String> {
+    let files = paths.iter().map(|path| root.join(path)).flat_map(|path| -> Vec<PathBuf> {
+        match fs::read_dir(&path) {
+            Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
+            Err(_) => vec![path],
+        }
+    });
+    let mut files: Vec<PathBuf> = files.filter(|path| path.is_file()).collect();
+    files.sort();
+    let text: Vec<String> = files.iter().filter_map(|path| fs::read_to_string(path).ok()).collect();
+    let lines = text.iter().flat_map(|text| text.lines());
+    lines.map(|line| line.split('#').next().unwrap_or_default().trim().to_owned()).collect()
+}
+
+/// Parses lines of `/etc/services`, such as `http 80/tcp www`.
+fn parse_services(lines: &[String]) -> BTreeSet<Port> {
+    let parse = |line: &String| {
+        let (number, transport) = line.split_whitespace().nth(1)?.split_once('/')?;
+        let transport = match transport {
+            "tcp" => Transport::Tcp,
+            "udp" => Transport::Udp,
+            _ => return None,
+        };
+        Some(Port { number: number.parse().ok()?, transport })
+    };
+    lines.iter().filter_map(parse).collect()
+}
+
+/// Returns every IP address in the lines, whatever the file's format is.
+fn find_addresses(lines: &[String]) -> BTreeSet<IpAddr> {
+    let is_separator =
+        |character: char| !character.is_ascii_hexdigit() && !".:".contains(character);
+    lines
+        .iter()
+        .flat_map(|line| line.split(is_separator))
+        .filter_map(|word| word.parse().ok())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_found_in_each_configuration_format() {
+        let lines = [
+            "address 192.0.2.1/24",
+            "Address=2001:db8::2/64",
+            "addresses: [192.0.2.3/24, \"2001:db8::4/64\"]",
+            "address1=192.0.2.5/24,192.0.2.6",
+        ];
+        assert_eq!(find_addresses(&lines.map(str::to_owned)).len(), 6);
+    }
+
+    #[test]
+    fn commented_services_do_not_count() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("services"), "http 80/tcp www\n# old 81/tcp\nzip 6/ddp\n")
+            .unwrap();
+        assert_eq!(parse_services(&read_lines(root.path(), &["services"])), [Port::tcp(80)].into());
+    }
+}
